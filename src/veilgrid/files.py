@@ -19,6 +19,8 @@ PRIVATE_FILE = 0o600
 PRIVATE_FOLDER = 0o700
 """Permissions of a folder that holds secrets."""
 
+_PREFIX = ".part-"
+
 
 def write_file(
     path: Path,
@@ -102,9 +104,14 @@ def sync_folder(folder: Path) -> None:
         _flush(folder, os.O_RDONLY)
 
 
+def is_temporary(name: str) -> bool:
+    """Return whether a name is that of a temporary file or folder, which a crash may leave."""
+    return name.startswith(_PREFIX)
+
+
 def _temporary_sibling(path: Path) -> Path:
     # The target's name is left out, because it may already have the greatest length allowed.
-    return path.with_name(f".part-{os.urandom(8).hex()}")
+    return path.with_name(_PREFIX + os.urandom(8).hex())
 
 
 def _create_empty(path: Path, mode: int) -> None:

@@ -1,4 +1,4 @@
-"""Real processes on loopback: started, killed, started again; ended by pid."""
+"""State machines in real processes on loopback, which are started, killed and restarted."""
 
 import json
 import os
@@ -16,13 +16,9 @@ from veilgrid.errors import RunAborted, SetupError
 from veilgrid.machine import NodeId
 from veilgrid.runtime.audit_log import read_audit
 from veilgrid.runtime.supervisor import fork_server
-from veilgrid.runtime.supervisor import supervisor as local
-from veilgrid.runtime.supervisor.supervisor import (
-    Deployment,
-    ProcessSpec,
-    run_in_process,
-    run_processes,
-)
+from veilgrid.runtime.supervisor.in_process import run_in_process
+from veilgrid.runtime.supervisor.spec import ProcessSpec
+from veilgrid.runtime.supervisor.supervisor import RESTARTS_MAX, Deployment, run_processes
 
 MACHINES = Path(__file__).parents[2]
 MESSAGES = "tests.support.node_machines:MESSAGES"
@@ -65,7 +61,7 @@ def is_running(pid: int) -> bool:
 
 
 def test_machines_decide_the_same_in_processes_and_in_one_process() -> None:
-    """One machine, two drivers: what was tested in one holds in the other."""
+    """A machine that was tested under one driver behaves the same under the other."""
     specs = agreeing(3, 25, 1000)
     apart = run_processes(specs, import_paths=[MACHINES], timeout_s=30)
     together = run_in_process(specs)
@@ -81,34 +77,61 @@ def test_machines_decide_the_same_in_processes_and_in_one_process() -> None:
     assert 0 <= sent - received < 1000, "all but the last goodbyes"
 
 
-def test_three_processes_start_and_end_cheaply_and_without_being_killed() -> None:
+def test_processes_start_without_numerical_libraries_and_end_without_being_killed(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     """A process that ran into the shutdown timeout would be killed and show another exit code."""
-    results = run_processes(agreeing(3, 1), import_paths=[MACHINES])
+    monkeypatch.setattr(fork_server, "IS_SUPPORTED", False)  # Each process does its own imports.
+    specs = [spec(f"p{index}", "inventory") for index in range(3)]
+    results = run_processes(specs, import_paths=[MACHINES])
     assert [result.exit_code for result in results] == [0, 0, 0]
-    assert max(result.processor_seconds for result in results) < 3.0
+    for result in results:
+        [packages] = result.outcomes
+        assert "veilgrid" in packages
+        assert {"click", "numba", "pandas", "scipy"}.isdisjoint(packages)
 
 
-def test_a_killed_process_goes_on_from_its_journal_and_nothing_is_counted_twice() -> None:
-    """kill -9 at any moment: what was answered was durable, and what was durable counts once."""
+def test_a_killed_process_resumes_from_its_journal_and_nothing_is_counted_twice() -> None:
+    """Whenever the process is killed, each answered request was durable and counts once."""
     with Deployment(counting(20), import_paths=[MACHINES]) as deployment:
         deployment.start()
         counter, client = NodeId("counter"), NodeId("client")
-        lives = 0
-        while not deployment.outcomes(client) and lives < 3:
-            # Each life reports its total first, which a kill must not prevent.
-            assert deployment.wait_until(lambda n=lives: len(deployment.outcomes(counter)) > n, 60)
+        restarts = 0
+        while not deployment.outcomes(client) and restarts < 3:
+            # Each start reports its total first, which a kill must not prevent.
+            assert deployment.wait_until(
+                lambda n=restarts: len(deployment.outcomes(counter)) > n, 60
+            )
             deployment.wait_until(lambda: bool(deployment.outcomes(client)), 0.02)
             deployment.kill(counter)
             assert not deployment.is_alive(counter)
             deployment.restart(counter)
-            lives += 1
-        assert deployment.wait_until(lambda: len(deployment.outcomes(counter)) > lives, 60)
+            restarts += 1
+        assert deployment.wait_until(lambda: len(deployment.outcomes(counter)) > restarts, 60)
         assert deployment.wait(30)
         results = {result.node: result for result in deployment.stop()}
     assert results[client].outcomes == [SUM_OF_20]
     totals = results[counter].outcomes
-    assert len(totals) == lives + 1
-    assert totals == sorted(totals), "what was durable in one life is there in the next"
+    assert len(totals) == restarts + 1
+    assert totals == sorted(totals), "durable records survive each restart"
+
+
+def test_processes_that_are_killed_together_are_restarted_up_to_a_limit() -> None:
+    """The counter reports its total at each start, which shows that its machine runs again."""
+    specs = [counting(0)[0], spec("answerer", "answerer")]
+    nodes, exits = [spec.node for spec in specs], []
+    with Deployment(specs, import_paths=[MACHINES]) as deployment:
+        deployment.start()
+        deployment.keep_running(exits.append)
+        for starts in range(1, RESTARTS_MAX + 2):
+            assert deployment.wait_until(
+                lambda starts=starts: all(len(deployment.outcomes(n)) == starts for n in nodes), 120
+            )
+            for node in nodes:
+                os.kill(deployment.pid(node), signal.SIGKILL)
+        assert deployment.wait_until(lambda: not any(map(deployment.is_running, nodes)), 120)
+        assert deployment.failure(nodes[0]).startswith("process counter was ended by signal 9")
+    assert [ending.restart_in_s for ending in exits if ending.name == "counter"] == [0, 1, None]
 
 
 def test_a_journal_that_is_kept_serves_the_next_deployment(tmp_path: Path) -> None:
@@ -148,14 +171,14 @@ def test_a_bug_ends_its_process_with_70_and_says_where() -> None:
 
 
 @pytest.mark.parametrize(
-    ("wrong", "words"),
+    ("wrong", "message"),
     [
         (spec("p0", "absent"), "has no absent"),
         (spec("p0", "agreement", {"rounds": "many"}), "are not"),
         (ProcessSpec(node=NodeId("p0"), factory="no_such:f", messages=MESSAGES), "no_such"),
     ],
 )
-def test_a_process_that_cannot_start_says_why(wrong: ProcessSpec, words: str) -> None:
+def test_a_process_that_cannot_start_says_why(wrong: ProcessSpec, message: str) -> None:
     specs = [wrong, spec("p1", "answerer")]
     try:
         results = run_processes(specs, import_paths=[MACHINES], timeout_s=1)
@@ -164,7 +187,7 @@ def test_a_process_that_cannot_start_says_why(wrong: ProcessSpec, words: str) ->
     else:
         assert results[0].exit_code == SetupError.exit_code
         text = results[0].stderr
-    assert words in text
+    assert message in text
 
 
 def test_leaving_a_deployment_ends_every_process_by_its_pid(tmp_path: Path) -> None:
@@ -180,26 +203,26 @@ def test_leaving_a_deployment_ends_every_process_by_its_pid(tmp_path: Path) -> N
     assert not folder.exists()
 
 
-@pytest.mark.parametrize("can_copy", [True, False])
+@pytest.mark.parametrize("can_fork", [True, False])
 def test_processes_are_the_supervisors_own_whoever_loads_their_libraries(
-    monkeypatch: pytest.MonkeyPatch, *, can_copy: bool
+    monkeypatch: pytest.MonkeyPatch, *, can_fork: bool
 ) -> None:
-    """They begin as copies of one that may be killed; or load everything themselves."""
-    monkeypatch.setattr(local, "IS_POSSIBLE", can_copy)
+    """They are forked from a server, which may be killed, or import everything themselves."""
+    monkeypatch.setattr(fork_server, "IS_SUPPORTED", can_fork)
     with Deployment(agreeing(3, 10**9), import_paths=[MACHINES]) as deployment:
         deployment.start()
         pids = [deployment.pid(NodeId(f"p{index}")) for index in range(3)]
         parents = {int(Path(f"/proc/{pid}/stat").read_text().split()[3]) for pid in pids}
         assert parents == {os.getpid()}
-        for template in fork_server._kept.values():
-            os.kill(template._process.pid, signal.SIGKILL)
+        for server in fork_server._servers.values():
+            os.kill(server._process.pid, signal.SIGKILL)
         deployment.kill(NodeId("p0"))
         deployment.restart(NodeId("p0"))
         assert deployment.is_alive(NodeId("p0"))
 
 
 def test_processes_end_when_their_supervisor_dies(tmp_path: Path) -> None:
-    """Nobody should find parties of last week's run on his machine."""
+    """No process of an earlier run may stay behind."""
     code = f"""
 import sys, time
 sys.path.insert(0, {str(MACHINES)!r})
@@ -213,7 +236,7 @@ time.sleep(60)
 """
     with subprocess.Popen([sys.executable, "-c", code], stdout=subprocess.PIPE) as supervisor:
         assert supervisor.stdout is not None
-        pids = [int(word) for word in supervisor.stdout.readline().split()]
+        pids = [int(pid) for pid in supervisor.stdout.readline().split()]
         assert len(pids) == 2
         supervisor.kill()
     deadline = time.monotonic() + 10
@@ -266,7 +289,7 @@ def test_a_kernel_that_runs_on_does_not_keep_its_process_alive() -> None:
     assert result.peak_memory_octets > 10 << 20
 
 
-def test_what_the_supervisor_says_is_checked_like_any_message() -> None:
+def test_a_message_from_the_supervisor_is_validated_like_any_other() -> None:
     with Deployment([spec("p0", "listener")], import_paths=[MACHINES]) as deployment:
         deployment.start()
         deployment.post(NodeId("p0"), Stray(1))
@@ -288,7 +311,7 @@ def test_certificates_are_replaced_while_the_processes_work() -> None:
     assert all((result.exit_code, result.stderr) == (0, "") for result in results)
 
 
-def test_the_audit_log_tells_who_came_and_went(tmp_path: Path) -> None:
+def test_the_audit_log_records_connections_and_disconnections(tmp_path: Path) -> None:
     with Deployment(
         [spec("p0", "answerer", audit=tmp_path / "p0.audit"), spec("p1", "answerer")],
         import_paths=[MACHINES],

@@ -11,6 +11,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.support.command import call
 from tests.support.sealed_days import small
 from veilgrid.coordination.baselines import central
 from veilgrid.coordination.outcome import Interrupted, Progress
@@ -25,7 +26,7 @@ SCRIPT = Path(sys.executable).parent / "veilgrid"
 
 
 def pids(line: str) -> list[int]:
-    return [int(found) for found in re.findall(r"[a-z]+(?:-\d)? \((\d+)\)", line)]
+    return [int(pid) for pid in re.findall(r"[a-z]+(?:-\d)? \((\d+)\)", line)]
 
 
 def is_alive(pid: int) -> bool:
@@ -42,41 +43,46 @@ def test_processes_that_see_their_own_data_alone_plan_the_best_day(
     """Nobody is worse off than alone, all payments sum to zero, and no file is left."""
     monkeypatch.setenv("TMPDIR", str(tmp_path))
     monkeypatch.setattr("tempfile.tempdir", None)
-    day, said, seen = SCENARIO.day(), list[str](), list[Progress]()
-    plan = plan_day(day, "sealed", progress=seen.append, drive=ByProcesses(tell=said.append))
+    day, messages, seen = SCENARIO.day(), list[str](), list[Progress]()
+    plan = plan_day(day, "sealed", progress=seen.append, drive=ByProcesses(tell=messages.append))
     optimum = day.cost(central(day, Limits.of(day.network)).setpoints)
     assert plan.is_as_wanted
     assert plan.cost == pytest.approx(optimum, rel=1e-4)
-    assert [one.iteration for one in seen] == [one.iteration for one in plan.outcome.history]
+    assert [step.iteration for step in seen] == [step.iteration for step in plan.outcome.history]
     assert plan.settlement is not None
     assert plan.settlement.total == 0
-    assert all(one.cost <= one.cost_alone + 3 for one in plan.settlement.accounts)
-    assert any(one.made_whole < -100 for one in plan.settlement.accounts)
+    assert all(account.cost <= account.cost_alone + 3 for account in plan.settlement.accounts)
+    assert any(account.made_whole < -100 for account in plan.settlement.accounts)
     assert plan.outcome.warm is not None
     assert check_export(plan.ledger, "ledger.json").problems == ()
-    running = pids(said[-1])
+    running = pids(messages[-1])
     assert len(running) == 7
     assert not any(is_alive(pid) for pid in running)
     assert not list(tmp_path.iterdir())
 
 
 def test_a_day_that_is_stopped_ends_its_processes(tmp_path: Path) -> None:
-    """Ctrl-C at the first iteration: what was reached is told, as by every scheme."""
-    said = list[str]()
+    """After Ctrl-C in the first iteration the run is reported as aborted, as in every scheme."""
+    messages = list[str]()
 
     def stop(_: Progress) -> None:
         raise Interrupted
 
-    plan = plan_day(SCENARIO.day(), "sealed", progress=stop, drive=ByProcesses(tell=said.append))
+    plan = plan_day(
+        SCENARIO.day(), "sealed", progress=stop, drive=ByProcesses(tell=messages.append)
+    )
     assert (str(plan.outcome.status), plan.outcome.setpoints) == ("aborted", [])
-    assert not any(is_alive(pid) for pid in pids(said[-1]))
+    assert not any(is_alive(pid) for pid in pids(messages[-1]))
 
 
 @pytest.mark.slow
-def test_a_run_that_is_dropped_goes_on_from_what_its_processes_kept(tmp_path: Path) -> None:
-    """Two Ctrl-C drop a run at once; --resume goes on from the committed bids."""
+def test_an_interrupted_run_resumes_from_the_journals_of_its_processes(
+    capsys, tmp_path: Path
+) -> None:
+    """A second Ctrl-C ends a run at once, and --resume continues from the committed bids."""
     folder, out = save_scenario(SCENARIO, tmp_path / "day"), tmp_path / "out"
-    command = [str(SCRIPT), "run", str(folder), "--scheme", "sealed", "--json", "--out", str(out)]
+    arguments = ["run", str(folder), "--scheme", "sealed", "--json", "--out", str(out)]
+    command = [str(SCRIPT), *arguments]
     environment = {**os.environ, "TMPDIR": str(tmp_path / "temporary")}
     (tmp_path / "temporary").mkdir()
     process = subprocess.Popen(
@@ -84,22 +90,22 @@ def test_a_run_that_is_dropped_goes_on_from_what_its_processes_kept(tmp_path: Pa
     )
     assert process.stderr is not None
     lines = []
-    while "are committed and kept" not in (line := process.stderr.readline()):
+    while "are committed and saved" not in (line := process.stderr.readline()):
         assert line, "".join(lines)
         lines.append(line)
     for _ in range(2):
         process.send_signal(signal.SIGINT)
         time.sleep(0.3)
-    _, said = process.communicate(timeout=60)
+    _, stderr = process.communicate(timeout=60)
     running = pids(next(line for line in lines if "processes" in line))
-    assert "--resume" in said
+    assert "--resume" in stderr
     assert len(running) == 7
     assert not any(is_alive(pid) for pid in running)
     assert not list((tmp_path / "temporary").iterdir())
-    kept = tmp_path / "out.unfinished"
-    assert all(one.stat().st_mode & 0o077 == 0 for one in (kept, *kept.iterdir()))
-    done = subprocess.run([*command, "--resume"], capture_output=True, text=True, check=False)
-    assert done.returncode == 0, done.stderr
-    assert "were committed and stand" in done.stderr
-    assert json.loads(done.stdout)["status"] == "converged"
-    assert not kept.exists()
+    journals = tmp_path / "out.unfinished"
+    assert all(path.stat().st_mode & 0o077 == 0 for path in (journals, *journals.iterdir()))
+    code, summary, stderr = call(capsys, *arguments, "--resume")
+    assert code == 0, stderr
+    assert "resumes from the committed bids" in stderr
+    assert json.loads(summary)["status"] == "converged"
+    assert not journals.exists()

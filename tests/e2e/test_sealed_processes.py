@@ -1,4 +1,4 @@
-"""A sealed day by real processes: a party and all sites are killed with -9, a party lies."""
+"""A sealed day in real processes, of which some are killed and one party deviates."""
 
 from collections.abc import Sequence
 from dataclasses import replace
@@ -22,43 +22,44 @@ ROOT = Path(__file__).parents[2]
 VICTIM = NodeId("party-2")
 
 
-DAY = small(6, rating=0.55, low=0.97).day()
+DAY = small(2).day()
 ENDS = DayEnded | Stopped | SiteOutcome | Collected | ProgressEvent
 
 
-def deployed(day: Day, factory: str = "", *, parties: int = 3, **more: Any) -> Deployment:
+def deployed(day: Day, factory: str = "", *, parties: int = 3, **options: Any) -> Deployment:
     public = PublicDay.of(day, Limits.of(day.network), SETTINGS)
-    crew = Participants.drawn(parties, len(day.sites), SystemRandomness(), **more)
-    specs = sealed_specs(day, public, crew)
+    participants = Participants.generate(parties, len(day.sites), SystemRandomness(), **options)
+    specs = sealed_specs(day, public, participants)
     if factory:
         specs = [replace(s, factory=factory) if s.node == VICTIM else s for s in specs]
     return Deployment(specs, import_paths=[ROOT])
 
 
 def is_over(deployment: Deployment) -> bool:
-    """Whether the sites said more than how far the day is."""
-    return any(not isinstance(one, ProgressEvent) for one in deployment.outcomes(SITES, ENDS))
+    """Return whether the sites have reported more than their progress."""
+    return any(
+        not isinstance(outcome, ProgressEvent) for outcome in deployment.outcomes(SITES, ENDS)
+    )
 
 
 def have_bids(deployment: Deployment) -> bool:
-    """Whether every party keeps what the sites committed to."""
+    """Return whether every party has stored the committed bids."""
     parties = [NodeId(f"party-{k}") for k in (1, 2, 3)]
     return all(
-        any(isinstance(one, BidsGathered) for one in deployment.outcomes(party, ENDS))
+        any(isinstance(outcome, BidsGathered) for outcome in deployment.outcomes(party, ENDS))
         for party in parties
     )
 
 
-def ended(deployment: Deployment, seconds: float = 120) -> Any:
+def site_result(deployment: Deployment, seconds: float = 120) -> Any:
     assert deployment.wait_until(lambda: is_over(deployment), seconds)
     results = deployment.stop(ENDS)
-    found: Sequence[Any] = next(one.outcomes for one in results if one.node == SITES)
-    return next(one for one in found if not isinstance(one, ProgressEvent))
+    outcomes: Sequence[Any] = next(result.outcomes for result in results if result.node == SITES)
+    return next(outcome for outcome in outcomes if not isinstance(outcome, ProgressEvent))
 
 
-def test_a_day_goes_on_after_a_party_and_the_sites_were_killed_at_once() -> None:
-    """Neither is there to say that the other is missing. Their journals hold what was committed:
-    nobody bids again, nobody is left out."""
+def test_a_day_resumes_after_a_party_and_the_sites_were_killed_at_once() -> None:
+    """The journals hold the committed bids, so no site bids again and none is excluded."""
     with deployed(DAY) as deployment:
         deployment.start()
         assert deployment.wait_until(lambda: have_bids(deployment), 60)
@@ -67,10 +68,10 @@ def test_a_day_goes_on_after_a_party_and_the_sites_were_killed_at_once() -> None
             deployment.kill(node)
         for node in (SITES, VICTIM):
             deployment.restart(node)
-        found = ended(deployment)
-    assert isinstance(found, SiteOutcome), found
-    assert found.public["status"] == "converged"
-    assert found.public["excluded"] == {}
+        result = site_result(deployment)
+    assert isinstance(result, SiteOutcome), result
+    assert result.public["status"] == "converged"
+    assert result.public["excluded"] == {}
 
 
 def test_a_party_of_three_that_signs_a_wrong_share_ends_the_day_as_a_suspect() -> None:
@@ -78,9 +79,9 @@ def test_a_party_of_three_that_signs_a_wrong_share_ends_the_day_as_a_suspect() -
         DAY, "tests.support.sealed_liar:build_liar", patience_ns=4_000_000_000
     ) as deployment:
         deployment.start()
-        found = ended(deployment)
-    assert isinstance(found, Stopped)
-    assert (found.culprits, "party-2" in found.reason) == ([], True)
+        result = site_result(deployment)
+    assert isinstance(result, Stopped)
+    assert (result.culprits, "party-2" in result.reason) == ([], True)
 
 
 def test_four_parties_finish_the_day_when_one_is_killed_midway() -> None:
@@ -89,6 +90,6 @@ def test_four_parties_finish_the_day_when_one_is_killed_midway() -> None:
         assert deployment.wait_until(lambda: have_bids(deployment), 60)
         assert not is_over(deployment)
         deployment.kill(VICTIM)
-        found = ended(deployment)
-    assert isinstance(found, SiteOutcome), found
-    assert (found.public["status"], found.public["excluded"]) == ("converged", {})
+        result = site_result(deployment)
+    assert isinstance(result, SiteOutcome), result
+    assert (result.public["status"], result.public["excluded"]) == ("converged", {})

@@ -1,21 +1,21 @@
-"""A masked day by real processes outlives kill -9 of a validator and of a worker.
+"""``veilgrid up``, and a masked day in real processes that survives kill -9.
 
 `make outage` does the same to a day of the source paper; it takes about a minute.
 """
 
 import json
 import os
-import subprocess
-import sys
+import re
+import signal
 import time
 from pathlib import Path
 
 import httpx
 import pytest
 
+from tests.support.forked_command import ForkedCommand
 from tests.support.sealed_days import small
 from tests.support.small_day import small_day
-from veilgrid.cli.deploy._up_progress import dashboard
 from veilgrid.coordination.baselines import central
 from veilgrid.deploy.local.masked import Size, deployed
 from veilgrid.grid.day import Day
@@ -63,25 +63,29 @@ def test_a_day_by_processes_ends_the_same_after_kill_9() -> None:
 @pytest.mark.slow
 @pytest.mark.parametrize("scheme", ["masked", "sealed"])
 def test_up_writes_plain_json_and_its_dashboard_shows_its_day(scheme: str, tmp_path: Path) -> None:
-    """The first residual is infinite, which JSON has no word for."""
+    """The first residual is infinite, which JSON cannot express. A killed process is restarted."""
     day, out = save_scenario(small(1), tmp_path / "day"), tmp_path / "out"
-    words = ["up", day, "--scheme", scheme, "--sites", "1", "--out", out, "--once"]
-    done = subprocess.run(
-        [sys.executable, "-m", "veilgrid", *words], capture_output=True, text=True
-    )
-    assert done.returncode == 0, done.stderr
+    arguments = ("up", day, "--scheme", scheme, "--sites", "1", "--out", out)
+    with ForkedCommand(tmp_path / "log", *arguments) as up:
+        up.wait_for("Ctrl-C stops all processes")
+        os.kill(int(re.findall(r"kill -9 (\d+)", up.output)[0]), signal.SIGKILL)
+        up.wait_for("-1 was ended by signal 9; it is started again")
+        up.wait_for("the run has finished")
+        page = httpx.get(re.findall(r"dashboard: (\S+)", up.output)[0], trust_env=False, timeout=60)
+        up.send_signal(signal.SIGTERM)
+        assert up.wait() == 0, up.output
     lines = (out / "events.jsonl").read_text().splitlines()
-    assert "iteration" in {json.loads(one, parse_constant=pytest.fail)["kind"] for one in lines}
+    events = [json.loads(line, parse_constant=pytest.fail) for line in lines]
+    assert "iteration" in {event["kind"] for event in events}
+    assert "restarted" in {event.get("text") for event in events}
     cost = json.loads((out / "result.json").read_text(), parse_constant=pytest.fail)["cost"]
-    with dashboard(out) as url:
-        page = httpx.get(url, trust_env=False).text
-    assert "A day planned by separate processes" in page
-    assert f"{abs(cost):.2f} and passes" in page
+    assert "A day planned by separate processes" in page.text
+    assert f"{abs(cost):.2f} and passes" in page.text
 
 
 @pytest.mark.skipif(not DAY, reason="VEILGRID_DAY names no scenario; `make outage` names one")
 def test_a_day_of_the_paper_ends_the_same_after_kill_9() -> None:
-    """What holds for four buses must hold for the sixty of the paper, with 4 MB a problem."""
+    """The same holds for the paper's sixty buses, where each problem takes 4 MB."""
     day = open_scenario(DAY).day()
     began = time.monotonic()
     # No site is lost here; on a busy machine masks of sixty take longer than sites usually get.

@@ -66,7 +66,7 @@ def test_an_unfinished_day_is_planned_to_its_end(tmp_path) -> None:
         "run", RELEASED / "small", "--out", tmp_path / "day", "--resume", "--json"
     )
     assert code == 0
-    assert "small begins anew: its bids were committed by another version" in err
+    assert "small starts from the beginning: its bids were committed by another version" in err
     assert found["scheme"] == "sealed"
     assert found["status"] == "converged"
     _, best, _ = invoked("run", RELEASED / "small", "--scheme", "central", "--json")

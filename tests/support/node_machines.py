@@ -1,5 +1,6 @@
 """Small but real machines that the tests of both drivers run."""
 
+import sys
 import threading
 from collections.abc import Mapping, Sequence
 from typing import Any
@@ -356,6 +357,18 @@ class Stubborn:
         if event == TimerFired("start"):
             return [Compute("forever", wait_forever), Decide(0)]
         return []
+
+
+class Inventory:
+    """Decide on the top-level packages that the process has imported."""
+
+    def handle(self, event: Event) -> list[Effect]:
+        packages = sorted({name.partition(".")[0] for name in sys.modules})
+        return [Decide(packages)] if event == TimerFired("start") else []
+
+
+def inventory() -> Inventory:
+    return Inventory()
 
 
 def stubborn() -> Stubborn:

@@ -1,4 +1,4 @@
-"""What ``veilgrid run --resume`` finds of an earlier run: finished days, and how it began."""
+"""Inspection of an earlier run for ``veilgrid run --resume``: its scheme and its finished days."""
 
 import json
 from collections.abc import Iterable
@@ -11,17 +11,18 @@ from veilgrid.scenario.scenario import Scenario
 
 
 def begun_with(targets: Iterable[Path]) -> str | None:
-    """Return the scheme of what an earlier run left at ``targets``; ``None`` if nothing is there.
+    """Return the scheme of the earlier run at ``targets``, or ``None`` if there was none.
 
-    So ``--resume`` goes on as the run began, also one that an earlier default scheme began.
+    ``--resume`` continues under that scheme, even if the default has changed since.
     """
     from veilgrid.deploy.local.resume import folder_of
 
     schemes = []
     for target in targets:
         if folder_of(target).is_dir():
-            return "sealed"  # Nothing else keeps an unfinished day.
-        with suppress(OSError, ValueError, AttributeError):  # What is damaged, finished() tells.
+            # Only the scheme that runs under MPC keeps journals of an unfinished day.
+            return next(scheme.name for scheme in SCHEMES.values() if scheme.uses_mpc)
+        with suppress(OSError, ValueError, AttributeError):  # finished() reports damaged files.
             summary = json.loads((target / SUMMARY).read_text(encoding="utf-8"))
             schemes.append(str(summary.get("scheme")))
     return schemes[0] if schemes and schemes[0] in SCHEMES else None
@@ -30,7 +31,7 @@ def begun_with(targets: Iterable[Path]) -> str | None:
 def finished(
     target: Path, scenario: Scenario, scheme: str, coordination: str | None
 ) -> RunRecord | None:
-    """Return the run of the same day under the same scheme, if ``target`` has it whole."""
+    """Return the complete run in ``target`` if it is of the same day and scheme."""
     if not (target / MARKER).is_file():
         return None
     record = read_run(target)

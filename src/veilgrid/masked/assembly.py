@@ -21,7 +21,7 @@ from veilgrid.coordination.public.serialise import (
 from veilgrid.grid.day import Day
 from veilgrid.grid.lindistflow import Limits
 from veilgrid.ledger.day.client import LedgerAgreement, Patience
-from veilgrid.machine import NodeId
+from veilgrid.machine import Machine, NodeId
 from veilgrid.masked.operator import Fallback, Operator
 from veilgrid.masked.site import EdgeDevices
 from veilgrid.masked.validator import Validator
@@ -30,7 +30,7 @@ from veilgrid.secret import Randomness
 from veilgrid.signature import Signs
 
 PATIENCE: Final = Patience(batch_ns=2_000_000)
-"""Of masked days by processes: all sites speak at about the same time, and share batches."""
+"""The timeouts of a masked day in processes, where sites send together and share batches."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -44,17 +44,17 @@ class MaskedCast:
 
 
 HONEST: Final = MaskedCast()
-"""Nobody departs from the protocol."""
+"""The roles that follow the protocol."""
 
 
-class ValidatorArguments(msgspec.Struct, frozen=True):
+class ValidatorArguments(msgspec.Struct, frozen=True, tag=True):
     """The arguments of a validator process, all of which are public."""
 
     agreement: LedgerAgreement
     public: bytes
 
 
-class OperatorArguments(msgspec.Struct, frozen=True):
+class OperatorArguments(msgspec.Struct, frozen=True, tag=True):
     """The arguments of the operator process: public data and the registered forecasts."""
 
     agreement: LedgerAgreement
@@ -65,13 +65,22 @@ class OperatorArguments(msgspec.Struct, frozen=True):
     voltage_max_pu: float | None
 
 
-class GroupArguments(msgspec.Struct, frozen=True):
+class GroupArguments(msgspec.Struct, frozen=True, tag=True):
     """The arguments of a site process: the bids of its own sites, by bus name."""
 
     agreement: LedgerAgreement
     sites: dict[str, bytes]
     costs_alone: dict[str, float]
     penalties: dict[str, tuple[float, float]]
+
+
+class WorkerArguments(msgspec.Struct, frozen=True, tag=True):
+    """The arguments of a worker process, which needs only the membership."""
+
+    agreement: LedgerAgreement
+
+
+RoleArguments = OperatorArguments | ValidatorArguments | WorkerArguments | GroupArguments
 
 
 def groups_of(buses: Sequence[str], count: int) -> dict[str, str]:
@@ -88,7 +97,7 @@ def agreement_of(
     keys: Mapping[str, bytes] | None = None,
     patience: Patience | None = None,
 ) -> LedgerAgreement:
-    """Name the processes of a day; without keys, those of the deployment are filled in there."""
+    """Name the processes of a day. Without ``keys``, :func:`with_keys` adds them later."""
     buses = tuple(str(site.name) for site in day.sites)
     return LedgerAgreement(
         day=day.name,
@@ -101,6 +110,33 @@ def agreement_of(
         keys=dict(keys or {}),
         patience=patience or PATIENCE,
     )
+
+
+def roles_of(agreement: LedgerAgreement) -> dict[NodeId, str]:
+    """Return the role of each process of a day."""
+    roles = {agreement.operator: "operator"}
+    roles |= dict.fromkeys(agreement.validators, "validator")
+    roles |= dict.fromkeys(agreement.workers, "worker")
+    roles |= dict.fromkeys(agreement.groups.values(), "site")
+    return {NodeId(name): role for name, role in roles.items()}
+
+
+def needs_evidence(node: NodeId, agreement: LedgerAgreement) -> bool:
+    """Return whether a process has to present attestation evidence; the operator never has to."""
+    return agreement.is_attested and node != agreement.operator
+
+
+def role_arguments(
+    node: NodeId, day: Day, limits: Limits, agreement: LedgerAgreement
+) -> RoleArguments:
+    """Return the part of a day that the process ``node`` may know."""
+    if node == agreement.operator:
+        return operator_arguments(day, limits, agreement)
+    if node in agreement.validators:
+        return validator_arguments(day, limits, agreement)
+    if node in agreement.workers:
+        return WorkerArguments(agreement)
+    return group_arguments(day, limits, agreement, node)
 
 
 def operator_arguments(day: Day, limits: Limits, agreement: LedgerAgreement) -> OperatorArguments:
@@ -140,14 +176,14 @@ def group_arguments(
 def penalties_of(
     register: Register, agreement: LedgerAgreement, indices: Iterable[int]
 ) -> dict[str, tuple[float, float]]:
-    """Return the penalties of active and reactive demand of these sites, if they have a choice."""
+    """Return the penalties of active and reactive demand of those sites that are flexible."""
     penalties = {}
     for index in indices:
         if index in agreement.flexible:
             active = float(register.inverse_penalty_p[index])
             reactive = float(register.inverse_penalty_q[index])
-            both = 1.0 / active, 1.0 / reactive if reactive > 0.0 else 0.0
-            penalties[agreement.buses[index]] = both
+            penalty_q = 1.0 / reactive if reactive > 0.0 else 0.0
+            penalties[agreement.buses[index]] = 1.0 / active, penalty_q
     return penalties
 
 
@@ -155,11 +191,31 @@ def penalties_of(
 
 
 def with_keys(agreement: LedgerAgreement, verify_keys: Mapping[NodeId, bytes]) -> LedgerAgreement:
-    """Return the agreement with the keys that a deployment made, where it has none."""
+    """Add the keys that a deployment has generated, unless the agreement has its own."""
     if agreement.keys:
         return agreement
     keys = {str(node): key for node, key in verify_keys.items()}
     return msgspec.structs.replace(agreement, keys=keys)
+
+
+def build_role(
+    me: NodeId,
+    arguments: RoleArguments,
+    records: Sequence[Any],
+    signer: Signs,
+    randomness: Randomness,
+    verify_keys: Mapping[NodeId, bytes],
+) -> Machine:
+    """Build the state machine of the role that ``arguments`` belong to."""
+    match arguments:
+        case OperatorArguments():
+            return build_operator(me, arguments, records, signer, verify_keys)
+        case ValidatorArguments():
+            return build_validator(me, arguments, records, signer, verify_keys)
+        case WorkerArguments():
+            return build_worker(me, arguments.agreement, records, signer, verify_keys)
+        case GroupArguments():
+            return build_group(me, arguments, records, signer, randomness, verify_keys)
 
 
 def build_validator(
@@ -169,7 +225,7 @@ def build_validator(
     signer: Signs,
     verify_keys: Mapping[NodeId, bytes],
 ) -> Validator:
-    """Make a validator."""
+    """Build a validator's state machine."""
     agreement = with_keys(arguments.agreement, verify_keys)
     public = unpack_public(arguments.public)
     return Validator(me, agreement, public, signer, records, tells_all=False)
@@ -182,7 +238,7 @@ def build_worker(
     signer: Signs,
     verify_keys: Mapping[NodeId, bytes],
 ) -> Worker:
-    """Make a worker."""
+    """Build a worker's state machine."""
     return Worker(me, with_keys(arguments, verify_keys), signer, records)
 
 
@@ -193,7 +249,7 @@ def build_operator(
     signer: Signs,
     verify_keys: Mapping[NodeId, bytes],
 ) -> Operator:
-    """Make the operator."""
+    """Build the operator's state machine."""
     public = unpack_public(arguments.public)
     shape = (public.register.bus_count, public.register.interval_count)
     demand_p, demand_q = (
@@ -218,7 +274,7 @@ def build_group(
     randomness: Randomness,
     verify_keys: Mapping[NodeId, bytes],
 ) -> EdgeDevices:
-    """Make the edge devices of one process."""
+    """Build the edge devices of one process."""
     return EdgeDevices(
         me,
         with_keys(arguments.agreement, verify_keys),

@@ -372,6 +372,24 @@ class DayResult(msgspec.Struct, frozen=True, tag=True):
     loading_max: float | None
     dropped_workers: tuple[str, ...] = ()
 
+    def as_json(self) -> dict[str, object]:
+        """Return the JSON object that ``veilgrid up`` and ``veilgrid node`` write."""
+        return {
+            "status": self.status,
+            "cost": self.cost,
+            "iterations": self.iterations,
+            "steps": self.steps,
+            "excluded": list(self.excluded),
+            "replaced_workers": list(self.dropped_workers),
+            "ac_check": {
+                "passed": self.is_ac_passed,
+                "vm_min_pu": self.vm_min_pu,
+                "vm_max_pu": self.vm_max_pu,
+                "loading_max": self.loading_max,
+            },
+            "payments": {bus: amount / 1e6 for bus, amount in self.payments},
+        }
+
 
 class Closed(msgspec.Struct, frozen=True, tag=True):
     """A participant has seen the ledger close the day."""

@@ -1,4 +1,4 @@
-"""``veilgrid node``: one process of a deployment on disk [deploy 3]."""
+"""``veilgrid node``: run one process of a deployment folder [deploy 3]."""
 
 import contextlib
 import json
@@ -71,9 +71,9 @@ def node(
     _log_to(sys.stderr if as_json else sys.stdout, settings.me.node)
     try_renewal(settings)
     if settings.deployment.scheme == COMMITTEE:
-        return _stand(settings, wait_s, out, has_end=once or as_json or rehearse > 0)
+        return _run_committee(settings, wait_s, out, has_end=once or as_json or rehearse > 0)
     if rehearse and not settings.deployment.closes:
-        advice = "leave it out, or let `closes` in deployment.toml say when the gate closes"
+        advice = "leave it out, or set the time of gate closure as `closes` in deployment.toml"
         raise InputError([Finding("--rehearse", "is for deployments that plan every day", advice)])
     from veilgrid.deploy.node.health import Board, StatusServer
     from veilgrid.deploy.node.main import EveryDay, OneDay, Options
@@ -81,14 +81,14 @@ def node(
 
     for remark in check_files(settings, time.time()):
         _log.warning("%s", remark)
-    ends = once or as_json
-    options = Options(wait_s=wait_s, linger_s=linger_s, stays=not ends, out=out)
+    exits_after_day = once or as_json
+    options = Options(wait_s=wait_s, linger_s=linger_s, stays=not exits_after_day, out=out)
     board = Board(settings.me.node, settings.me.role)
-    with contextlib.ExitStack() as held:
-        held.enter_context(maintained(settings, lambda s: board.update(certificate_expires_s=s)))
+    with contextlib.ExitStack() as stack:
+        stack.enter_context(maintained(settings, lambda s: board.update(certificate_expires_s=s)))
         if settings.file.status:
             try:
-                held.enter_context(StatusServer(board, settings.file.status))
+                stack.enter_context(StatusServer(board, settings.file.status))
             except SetupError as error:
                 _log.error("%s; the day is planned all the same", error)
         if settings.deployment.service_offset or settings.file.mqtt is not None:
@@ -96,24 +96,27 @@ def node(
             from veilgrid.report.statements import render_files
 
             plans = out or settings.deployment_path.parent / "plans"
-            held.enter_context(running_services(settings, plans, render_files))
+            stack.enter_context(running_services(settings, plans, render_files))
         if settings.deployment.closes:
             days = EveryDay(
-                lambda: read_settings(config), options, board, rehearse or (1 if ends else 0)
+                lambda: read_settings(config),
+                options,
+                board,
+                rehearse or (1 if exits_after_day else 0),
             )
-            code, found = days.run(), days.found
+            code, result = days.run(), days.found
         else:
             day = OneDay(settings, options, board)
-            code, found = day.run(), day.found
-    if as_json and found:
-        click.echo(json.dumps(found))
+            code, result = day.run(), day.found
+    if as_json and result:
+        click.echo(json.dumps(result))
     return code
 
 
-def _stand(settings: Settings, wait_s: float, out: Path | None, *, has_end: bool) -> int:
+def _run_committee(settings: Settings, wait_s: float, out: Path | None, *, has_end: bool) -> int:
     """Run a process of a committee until it is stopped."""
     if has_end:
-        problem = "are for days, which end; a committee stands until it is stopped"
+        problem = "apply to planning days; a committee runs until it is stopped"
         raise InputError([Finding("--once, --json, --rehearse", problem, "leave them out")])
     from veilgrid.committee.server.node import CommitteeProcess
     from veilgrid.deploy.node.health import Board, StatusServer
@@ -122,18 +125,18 @@ def _stand(settings: Settings, wait_s: float, out: Path | None, *, has_end: bool
     for remark in check_files(settings, time.time()):
         _log.warning("%s", remark)
     board = Board(settings.me.node, settings.me.role)
-    with contextlib.ExitStack() as held:
-        held.enter_context(maintained(settings, lambda s: board.update(certificate_expires_s=s)))
+    with contextlib.ExitStack() as stack:
+        stack.enter_context(maintained(settings, lambda s: board.update(certificate_expires_s=s)))
         if settings.file.status:
-            held.enter_context(StatusServer(board, settings.file.status))
+            stack.enter_context(StatusServer(board, settings.file.status))
         return CommitteeProcess(settings, board, wait_s, out).run()
 
 
 def _check(wait_s: float, linger_s: float, rehearse: int) -> None:
-    given = (("--wait", wait_s), ("--linger", linger_s))
+    durations = (("--wait", wait_s), ("--linger", linger_s))
     findings = [
         Finding(name, f"is {value:g}", "0 … 86400 seconds")
-        for name, value in given
+        for name, value in durations
         if not 0 <= value <= 86_400
     ]
     if not 0 <= rehearse <= 366:
@@ -143,7 +146,7 @@ def _check(wait_s: float, linger_s: float, rehearse: int) -> None:
 
 
 def _log_to(stream: TextIO, name: str) -> None:
-    """Write lines with time, level and who; what links do is in the audit log."""
+    """Log with time, level and process name. Connection events go only to the audit log."""
     logging.basicConfig(
         level=logging.INFO,
         stream=stream,
@@ -154,21 +157,21 @@ def _log_to(stream: TextIO, name: str) -> None:
 
 
 def _health(address: str, as_json: bool) -> int:
-    """Ask a running process; 0 if it is well, 1 if it misses somebody, 3 if it does not answer."""
+    """Query a process; return 0 if it is healthy and 1 if not. No response gives exit code 3."""
     from veilgrid.deploy.node.health import ask_health
 
     if not address:
-        raise SetupError("the process's file names no `status` address to ask")
-    is_well, told = ask_health(address)
+        raise SetupError("the process's file has no `status` address to query")
+    is_healthy, status = ask_health(address)
     if as_json:
-        click.echo(json.dumps(told))
+        click.echo(json.dumps(status))
     else:
-        day = f", {told['day']}" if told["day"] else ""
-        click.echo(f"{told['node']}: {told['state']}{day}")
-        for reason in told["missing"].values():
+        day = f", {status['day']}" if status["day"] else ""
+        click.echo(f"{status['node']}: {status['state']}{day}")
+        for reason in status["missing"].values():
             click.echo(f"  - {reason}")
-        for site, reason in told.get("left_out", {}).items():
+        for site, reason in status.get("left_out", {}).items():
             click.echo(f"  - site {site} is left out: {reason}")
-        for warning in told.get("warnings", ()):
+        for warning in status.get("warnings", ()):
             click.echo(f"  - warning: {warning}")
-    return 0 if is_well else 1
+    return 0 if is_healthy else 1

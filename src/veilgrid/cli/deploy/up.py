@@ -64,10 +64,9 @@ def up(
 ) -> int:
     """Plan SCENARIO with one process per role on this machine, connected by mutual TLS.
 
-    The masked scheme runs an operator, validators, workers and the sites' edge devices. Any worker
-    and f of 3f + 1 validators may be killed without changing the result. The sealed scheme runs
-    the MPC parties, the sites and an operator; a killed process is restarted and resumes from its
-    journal. Ctrl-C stops all processes.
+    The masked scheme runs an operator, validators, workers and the sites' edge devices. The sealed
+    scheme runs the MPC parties, the sites and an operator. A killed process is restarted and
+    resumes from its journal. Ctrl-C stops all processes.
 
     If SCENARIO is a deployment's folder, its processes on this host run instead, day after day.
 
@@ -89,14 +88,15 @@ def up(
         arguments += ["--rehearse", str(rehearse)] if rehearse else []
         return run_host(Path(scenario), arguments, lambda text: click.echo(text, err=True))
     if rehearse:
-        advice = "leave it out, or name a folder of `veilgrid init --closes`"
+        advice = "leave it out, or name a folder created by `veilgrid init --closes`"
         raise InputError([Finding("--rehearse", "is for deployments that plan every day", advice)])
     # Imported here, so that the supervisor of a deployment does not load the numerical libraries.
     from veilgrid.cli.deploy._up_masked import up_masked
     from veilgrid.cli.deploy._up_sealed import up_sealed
+    from veilgrid.plan.schemes import SCHEMES
     from veilgrid.scenario.folders import open_scenario
 
     loaded = open_scenario(scenario)
-    if scheme == "sealed":
+    if SCHEMES[scheme].uses_mpc:
         return up_sealed(loaded, parties, site_processes, out, once=once, as_json=as_json)
     return up_masked(loaded, validators, workers, site_processes, out, once=once, as_json=as_json)

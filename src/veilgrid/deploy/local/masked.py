@@ -1,7 +1,7 @@
 """Run a masked day with operator, validators, workers and sites as processes [masked 11]."""
 
 import tempfile
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
@@ -9,25 +9,28 @@ from typing import Any
 
 import msgspec
 
+from veilgrid.attest.software import SoftwareProvider
 from veilgrid.coordination.baselines import with_own_rule_choices
-from veilgrid.deploy.attested_roles import Files, software_files
+from veilgrid.deploy.attested_roles import attested, software_files
 from veilgrid.grid.day import Day
 from veilgrid.grid.lindistflow import Limits
 from veilgrid.ledger.day.client import LedgerAgreement, Patience
-from veilgrid.machine import NodeId
+from veilgrid.machine import Machine, NodeId
 from veilgrid.masked.assembly import (
+    RoleArguments,
     agreement_of,
-    group_arguments,
-    operator_arguments,
-    validator_arguments,
+    build_role,
+    needs_evidence,
+    role_arguments,
+    roles_of,
+    with_keys,
 )
 from veilgrid.masked.messages import DayResult, StepEnded
-from veilgrid.runtime.supervisor.supervisor import Deployment, ProcessSpec
-
-_MESSAGES = "veilgrid.masked.messages:MESSAGES"
-_RECORDS = "veilgrid.masked.messages:RECORDS"
-_FACTORY = "veilgrid.masked.assembly:"
-_ATTESTED = "veilgrid.deploy.attested_roles:"
+from veilgrid.runtime.supervisor.lifecycle import ProcessExit
+from veilgrid.runtime.supervisor.spec import ProcessSpec
+from veilgrid.runtime.supervisor.supervisor import Deployment
+from veilgrid.secret import Randomness
+from veilgrid.signature import Signs
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -39,95 +42,63 @@ class Size:
     site_processes: int = 3
 
 
-def specs_of(
-    day: Day,
-    size: Size,
-    patience: Patience | None = None,
-    evidence: Files | None = None,
-) -> list[ProcessSpec]:
-    """Return each process's factory and arguments; none receives another site's bid.
+class _ProcessArguments(msgspec.Struct, frozen=True):
+    """The arguments of a role, and the software attestation with which its process runs.
 
-    ``evidence`` names a software root key and a policy. With it, all processes but the operator
-    present attestation evidence, which the validators require.
+    Attributes
+    ----------
+    root, policy
+        The paths of the software root key, which is for development only, and of the policy.
+    measurement
+        The measurement to claim. It is fixed in advance, so that editing the checkout while
+        processes start does not give them different measurements.
     """
+
+    role: RoleArguments
+    root: str
+    policy: str
+    measurement: bytes
+
+
+def _specs(day: Day, agreement: LedgerAgreement, attestation_folder: Path) -> Iterator[ProcessSpec]:
+    """Yield the process of each role; none receives another site's bid."""
     day, limits = with_own_rule_choices(day), Limits.of(day.network)
-    agreement = agreement_of(
-        day,
-        validator_count=size.validators,
-        worker_count=size.workers,
-        group_count=size.site_processes,
-        patience=patience,
-    )
-    agreement = msgspec.structs.replace(agreement, is_attested=evidence is not None)
-
-    def is_asked(role: str) -> bool:
-        return evidence is not None and role != "operator"
-
-    def told_to(role: str, arguments: object) -> object:
-        return evidence.told(arguments) if evidence and is_asked(role) else arguments
-
-    def spec(name: str, role: str, factory: str, arguments: object, count: int = 1) -> ProcessSpec:
-        return ProcessSpec(
-            node=NodeId(name),
+    root, policy, measurement = software_files(attestation_folder)
+    for node, role in roles_of(agreement).items():
+        arguments = role_arguments(node, day, limits, agreement)
+        yield ProcessSpec(
+            node=node,
             role=role,
-            factory=(_ATTESTED if is_asked(role) else _FACTORY) + factory,
-            messages=_MESSAGES,
-            records=_RECORDS,
-            arguments=told_to(role, arguments),
-            outcome_count=count,
+            factory="veilgrid.deploy.local.masked:build_process",
+            messages="veilgrid.masked.messages:MESSAGES",
+            records="veilgrid.masked.messages:RECORDS",
+            arguments=_ProcessArguments(arguments, str(root), str(policy), measurement),
         )
 
-    public = validator_arguments(day, limits, agreement)
-    for_operator = operator_arguments(day, limits, agreement)
-    groups = dict.fromkeys(agreement.groups.values())
-    return [
-        spec(agreement.operator, "operator", "build_operator", for_operator),
-        *(spec(n, "validator", "build_validator", public) for n in agreement.validators),
-        *(spec(n, "worker", "build_worker", agreement) for n in agreement.workers),
-        *(
-            spec(n, "site", "build_group", group_arguments(day, limits, agreement, n))
-            for n in groups
-        ),
-    ]
+
+def build_process(
+    me: NodeId,
+    arguments: _ProcessArguments,
+    records: Sequence[Any],
+    signer: Signs,
+    randomness: Randomness,
+    verify_keys: Mapping[NodeId, bytes],
+) -> Machine:
+    """Build the machine of any role, with software attestation; a factory for processes."""
+    machine = build_role(me, arguments.role, records, signer, randomness, verify_keys)
+    agreement = with_keys(arguments.role.agreement, verify_keys)
+    if not needs_evidence(me, agreement):
+        return machine
+    provider = SoftwareProvider.load(Path(arguments.root), arguments.measurement)
+    return attested(machine, me, agreement, provider, Path(arguments.policy))
 
 
-def result_told(result: DayResult) -> dict[str, Any]:
-    """Return the result of a day as a JSON object."""
-    return {
-        "status": result.status,
-        "cost": result.cost,
-        "iterations": result.iterations,
-        "steps": result.steps,
-        "excluded": list(result.excluded),
-        "replaced_workers": list(result.dropped_workers),
-        "ac_check": {
-            "passed": result.is_ac_passed,
-            "vm_min_pu": result.vm_min_pu,
-            "vm_max_pu": result.vm_max_pu,
-            "loading_max": result.loading_max,
-        },
-        "payments": {bus: amount / 1e6 for bus, amount in result.payments},
-    }
-
-
-class DayDeployment:
+class MaskedProcesses:
     """A masked day that is running in separate processes."""
 
     def __init__(self, deployment: Deployment, agreement: LedgerAgreement) -> None:
         self.deployment, self.agreement = deployment, agreement
-        self._shown = 0
-
-    @property
-    def processes(self) -> list[dict[str, object]]:
-        """The name, role and process id of each process."""
-        roles = {self.agreement.operator: "operator"}
-        roles |= dict.fromkeys(self.agreement.validators, "validator")
-        roles |= dict.fromkeys(self.agreement.workers, "worker")
-        roles |= dict.fromkeys(self.agreement.groups.values(), "site")
-        return [
-            {"node": name, "role": role, "pid": self.deployment.pid(NodeId(name))}
-            for name, role in roles.items()
-        ]
+        self._reported_steps = 0
 
     def is_running(self, name: str) -> bool:
         """Return whether a process still runs."""
@@ -135,13 +106,13 @@ class DayDeployment:
 
     @property
     def steps(self) -> list[StepEnded]:
-        """Steps that the operator has seen approved."""
-        return [o for o in self._outcomes() if isinstance(o, StepEnded)]
+        """The steps that the operator has seen approved."""
+        return [outcome for outcome in self._outcomes() if isinstance(outcome, StepEnded)]
 
     @property
     def result(self) -> DayResult | None:
         """The result of the day; None until it has ended."""
-        ended = [o for o in self._outcomes() if isinstance(o, DayResult)]
+        ended = [outcome for outcome in self._outcomes() if isinstance(outcome, DayResult)]
         return ended[-1] if ended else None
 
     def _outcomes(self) -> list[DayResult | StepEnded]:
@@ -160,10 +131,10 @@ class DayDeployment:
 
         def is_over() -> bool:
             steps = self.steps
-            for step in steps[self._shown :]:
+            for step in steps[self._reported_steps :]:
                 if watch is not None:
                     watch(step)
-            self._shown = len(steps)
+            self._reported_steps = len(steps)
             is_gone = not self.deployment.is_running(NodeId(self.agreement.operator))
             return self.result is not None or is_gone
 
@@ -184,8 +155,9 @@ def deployed(
     folder: Path | None = None,
     patience: Patience | None = None,
     start_timeout_s: float = 120.0,
-) -> Iterator[DayDeployment]:
-    """Start the processes of a day, and stop each of them by its pid on exit.
+    on_exit: Callable[[ProcessExit], None] = lambda _: None,
+) -> Iterator[MaskedProcesses]:
+    """Start the processes of a day, keep them running, and stop each by its pid on exit.
 
     Attestation evidence is signed in software with a temporary root key, not by hardware.
     """
@@ -196,8 +168,10 @@ def deployed(
         group_count=size.site_processes,
         patience=patience,
     )
-    with tempfile.TemporaryDirectory(prefix="veilgrid-evidence-") as held:
-        specs = specs_of(day, size, patience, software_files(Path(held)))
+    agreement = msgspec.structs.replace(agreement, is_attested=True)
+    with tempfile.TemporaryDirectory(prefix="veilgrid-evidence-") as attestation_folder:
+        specs = list(_specs(day, agreement, Path(attestation_folder)))
         with Deployment(specs, folder=folder) as deployment:
             deployment.start(start_timeout_s)
-            yield DayDeployment(deployment, agreement)
+            deployment.keep_running(on_exit)
+            yield MaskedProcesses(deployment, agreement)

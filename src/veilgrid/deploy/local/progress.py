@@ -48,24 +48,28 @@ class WatchedParty:
     """A party that reports each iteration, and when the committed bids are journalled."""
 
     def __init__(self, party: TaskRunner, *, has_bids: bool) -> None:
-        self._party, self._has_bids, self._shown = party, has_bids, 0
+        self._party, self._has_bids, self._reported_count = party, has_bids, 0
 
     def handle(self, event: Event) -> list[Effect]:
         """Advance by one event."""
         effects = self._party.handle(event)
-        is_kept = any(
+        are_bids_stored = any(
             isinstance(effect, Persist) and isinstance(effect.record, BidsCommitted)
             for effect in effects
         )
-        is_back = self._has_bids and event == TimerFired(START)
-        gathered = [Decide(BidsGathered(self._party.bid_digests()))] if is_kept or is_back else []
-        return [*self._iterated(), *effects, *gathered]
+        is_resumed = self._has_bids and event == TimerFired(START)
+        gathered = (
+            [Decide(BidsGathered(self._party.bid_digests()))]
+            if are_bids_stored or is_resumed
+            else []
+        )
+        return [*self._new_iterations(), *effects, *gathered]
 
-    def _iterated(self) -> list[Effect]:
-        seen = self._party.schedule.history
-        if len(seen) < self._shown:
-            self._shown = 0  # The coordination began anew.
-        fresh, self._shown = seen[self._shown :], len(seen)
+    def _new_iterations(self) -> list[Effect]:
+        history = self._party.schedule.history
+        if len(history) < self._reported_count:
+            self._reported_count = 0  # ADMM has restarted.
+        fresh, self._reported_count = history[self._reported_count :], len(history)
         return [
             Decide(Iterated(entry.iteration, entry.cost, entry.gap, entry.residual))
             for entry in fresh
@@ -96,7 +100,7 @@ def build_party(
     signer: Signs,
     verify_keys: Mapping[NodeId, bytes],
 ) -> WatchedParty:
-    """Make one party; a factory for processes."""
+    """Build one party; a factory for processes."""
     party = assembly.build_party(me, arguments, records, randomness, signer, verify_keys)
     return WatchedParty(
         party, has_bids=any(isinstance(record, BidsCommitted) for record in records)
@@ -111,6 +115,6 @@ def build_sites(
     signer: Signs,
     verify_keys: Mapping[NodeId, bytes],
 ) -> WatchedSites:
-    """Make the sites of one process; a factory for processes."""
+    """Build the sites of one process; a factory for processes."""
     group = assembly.build_sites(me, arguments, records, randomness, signer, verify_keys)
     return WatchedSites(group)

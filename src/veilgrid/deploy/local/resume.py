@@ -6,7 +6,6 @@ has one for its own records. The folder is removed once the results are written.
 """
 
 import hashlib
-import os
 import secrets
 import shutil
 import time
@@ -20,6 +19,7 @@ import numpy as np
 
 from veilgrid.deploy.local.sealed import SITE_PROCESSES, ByProcesses, Participants
 from veilgrid.errors import Finding, InputError, SetupError
+from veilgrid.files import PRIVATE_FILE, PRIVATE_FOLDER, is_temporary, write_file
 from veilgrid.machine import NodeId
 from veilgrid.plan.carry_over import KEEP_OPTION
 from veilgrid.runtime.codec import Codec
@@ -34,7 +34,7 @@ from veilgrid.secret import Randomness, Secret
 _JOURNAL: Final = "journal"
 _KEY: Final = "key"
 _SUFFIX: Final = ".journal"
-_ENDING_S: Final = 10.0
+_RELEASE_TIMEOUT_S: Final = 10.0
 
 LogCallback = Callable[[str], None]
 
@@ -46,14 +46,14 @@ def folder_of(target: Path) -> Path:
 
 
 def check_kept(target: Path) -> None:
-    """Raise an error if the journals' folder holds anything that is not ours."""
+    """Raise an error if the journals' folder contains files that veilgrid did not write."""
     folder = folder_of(target)
     contents = {path.name for path in folder.iterdir()} if folder.is_dir() else set()
     names = {name.removesuffix(".new") for name in contents} - {_JOURNAL, _KEY}
-    if any(not name.endswith(_SUFFIX) for name in names) or (
-        folder.exists() and not folder.is_dir()
-    ):
-        raise InputError([Finding(str(folder), "holds something else", "move it away")])
+    foreign = [name for name in names if not (name.endswith(_SUFFIX) or is_temporary(name))]
+    if foreign or (folder.exists() and not folder.is_dir()):
+        problem = "contains files other than the journals of an interrupted run"
+        raise InputError([Finding(str(folder), problem, "move it away")])
 
 
 def drop(target: Path) -> None:
@@ -66,69 +66,74 @@ def drop(target: Path) -> None:
 
 def left_behind(target: Path) -> str:
     """Return the message that tells the user how to resume an interrupted run."""
-    return f"kept in {folder_of(target)}: the same command with --resume goes on from there"
+    return f"progress is saved in {folder_of(target)}; repeat the command with --resume to continue"
 
 
 @dataclass
-class Unfinished:
+class UnfinishedDay:
     """The journals of a day that is being planned.
 
     Attributes
     ----------
-    opened
+    header
         The scenario's digest and the keys of all participants.
     records
         Each state machine's records from an earlier run.
     """
 
     folder: Path
-    opened: DayBegun
+    header: DayBegun
     records: dict[NodeId, Sequence[Any]]
     tell: LogCallback
     _key: Secret[bytes]
-    _open: dict[NodeId, Journal] = field(default_factory=dict)
-    _keepers: set[NodeId] = field(default_factory=set)
+    _journals: dict[NodeId, Journal] = field(default_factory=dict)
+    _committed_parties: set[NodeId] = field(default_factory=set)
 
     @property
     def is_by_processes(self) -> bool:
-        """Whether the day runs in separate processes; a resumed day keeps its original mode."""
-        return self.opened.site_processes > 0
+        """True if the day runs in separate processes; a resumed day keeps its original mode."""
+        return self.header.site_processes > 0
 
     def incarnation(self) -> Incarnation:
         """Return the state with which the day resumes in this process."""
-        return self.opened.incarnation(self.records, self._keep)
+        return self.header.incarnation(self.records, self._persist)
 
     def drive(self) -> ByProcesses:
         """Return the driver that resumes the day in separate processes."""
-        crew = Participants(
-            keys=self.opened.keys(),
-            name=self.opened.day,
-            site_processes=self.opened.site_processes,
+        participants = Participants(
+            keys=self.header.keys(),
+            name=self.header.day,
+            site_processes=self.header.site_processes,
         )
-        return ByProcesses(tell=self.tell, crew=crew, journals=self._journal, kept=self._tell_kept)
+        return ByProcesses(
+            tell=self.tell,
+            participants=participants,
+            journals=self._journal,
+            on_committed=self._report_committed,
+        )
 
     def close(self) -> None:
-        """Close the journals that are written here."""
-        for journal in self._open.values():
+        """Close the journals that this process writes."""
+        for journal in self._journals.values():
             journal.close()
 
     def _journal(self, node: NodeId) -> tuple[Path, Secret[bytes]]:
         return _journal_of(self.folder, self._key, node)
 
-    def _keep(self, node: NodeId, record: Any) -> None:
-        if node not in self._open:
+    def _persist(self, node: NodeId, record: Any) -> None:
+        if node not in self._journals:
             path, key = self._journal(node)
-            self._open[node] = Journal.open(path, Codec(Machines), key)
-        self._open[node].append(record)
-        self._open[node].sync()
-        if isinstance(record, BidsCommitted) and node not in self._keepers:
-            self._keepers.add(node)
-            if len(self._keepers) == len(self.opened.boxes):
-                self._tell_kept(bid_count(record))
+            self._journals[node] = Journal.open(path, Codec(Machines), key)
+        self._journals[node].append(record)
+        self._journals[node].sync()
+        if isinstance(record, BidsCommitted) and node not in self._committed_parties:
+            self._committed_parties.add(node)
+            if len(self._committed_parties) == len(self.header.boxes):
+                self._report_committed(bid_count(record))
 
-    def _tell_kept(self, count: int) -> None:
-        text = f"bids of {count} sites are committed and kept in {self.folder}"
-        self.tell(f"{text}; if this run is cut short, --resume goes on")
+    def _report_committed(self, count: int) -> None:
+        text = f"the bids of {count} sites are committed and saved in {self.folder}"
+        self.tell(f"{text}; if this run is interrupted, --resume continues it")
 
 
 @contextmanager
@@ -141,7 +146,7 @@ def kept(
     is_resumed: bool,
     is_by_processes: bool,
     is_alone_in_network: bool = False,
-) -> Iterator[Unfinished]:
+) -> Iterator[UnfinishedDay]:
     """Open or create the journals of a sealed day, and log whether it resumes.
 
     Raises
@@ -155,34 +160,34 @@ def kept(
     folder = folder_of(target)
     if not is_resumed and folder.is_dir():
         drop(target)
-        tell("what an unfinished run left was dropped; --resume goes on from it")
+        tell("discarded the journals of an interrupted run, because --resume was not given")
     digest, key = _digest(scenario), _key(folder)
     digest += b"network" if is_alone_in_network else b""
     journal = Journal.open(folder / _JOURNAL, Codec(Kept), key)
     try:
-        opened = _read(journal, digest, folder, key)
-        records = _records(folder, key) if opened else {}
-        count = bids_kept(opened, records) if opened else 0
-        if opened is None or not count:
+        header = _read_header(journal, digest, folder, key)
+        records = _records(folder, key) if header else {}
+        count = bids_kept(header, records) if header else 0
+        if header is None or not count:
             if is_resumed:
-                reason = "no committed bids to go on with"
-                if journal.records and opened is None:
+                reason = "no bids were committed before the interruption"
+                if journal.records and header is None:
                     reason = "its bids were committed by another version of veilgrid"
                     reason += ", or with another --alone"
-                tell(f"{scenario.name} begins anew: {reason}")
+                tell(f"{scenario.name} starts from the beginning: {reason}")
             for path in folder.glob(f"*{_SUFFIX}"):
                 path.unlink()
             count = len(scenario.network.buses)
             processes = SITE_PROCESSES if is_by_processes else 0
-            opened = DayBegun.drawn(digest, count, randomness, site_processes=processes)
+            header = DayBegun.drawn(digest, count, randomness, site_processes=processes)
             records = {}
-            journal.compact([opened])
+            journal.compact([header])
         else:
             tell(
-                f"{scenario.name} goes on: bids of {count} sites were committed and stand; "
-                "sites begin from their last kept states"
+                f"{scenario.name} resumes from the committed bids of {count} sites and their "
+                "last saved ADMM states"
             )
-        unfinished = Unfinished(folder, opened, records, tell, key)
+        unfinished = UnfinishedDay(folder, header, records, tell, key)
         try:
             yield unfinished
         except KeyboardInterrupt:
@@ -197,7 +202,7 @@ def kept(
 def _digest(scenario: Scenario) -> bytes:
     """Hash the files and the site problems built from them, since bids match only those."""
     files = sorted(scenario.files().items())
-    parts = (f"{name} {len(octets)}\n".encode() + octets for name, octets in files)
+    parts = (f"{name} {len(content)}\n".encode() + content for name, content in files)
     problems = hashlib.sha256()
     for site in scenario.day().sites:
         bounds = (site.lower, site.upper, site.row_lower, site.row_upper)
@@ -207,27 +212,24 @@ def _digest(scenario: Scenario) -> bytes:
 
 
 def _key(folder: Path) -> Secret[bytes]:
-    """Return the journals' key, a new one where there is none."""
+    """Return the key of the journals, and create it if there is none."""
     path = folder / _KEY
-    folder.mkdir(parents=True, exist_ok=True, mode=0o700)
+    folder.mkdir(parents=True, exist_ok=True, mode=PRIVATE_FOLDER)
     if not path.is_file():
         for journal in (folder / _JOURNAL, *folder.glob(f"*{_SUFFIX}")):
             journal.unlink(missing_ok=True)
-        descriptor = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
-        with os.fdopen(descriptor, "wb") as file:
-            file.write(secrets.token_bytes(KEY_LENGTH))
-            file.flush()
-            os.fsync(file.fileno())
-    octets = path.read_bytes()
-    if len(octets) != KEY_LENGTH:
-        raise SetupError(f"{path} is no key; remove {folder} and run without --resume")
-    return Secret(octets)
+        new_key = secrets.token_bytes(KEY_LENGTH)
+        write_file(path, new_key, mode=PRIVATE_FILE, overwrite=False, durable=True)
+    key = path.read_bytes()
+    if len(key) != KEY_LENGTH:
+        raise SetupError(f"{path} is not a valid key; remove {folder} and run without --resume")
+    return Secret(key)
 
 
 def _journal_of(folder: Path, key: Secret[bytes], node: NodeId) -> tuple[Path, Secret[bytes]]:
     """Return a machine's journal path and its key, which reveals no other machine's key."""
-    own = hashlib.blake2b(node.encode(), key=key.reveal_to("keys of journals"), digest_size=32)
-    return folder / f"{node}{_SUFFIX}", Secret(own.digest())
+    node_key = hashlib.blake2b(node.encode(), key=key.reveal_to("keys of journals"), digest_size=32)
+    return folder / f"{node}{_SUFFIX}", Secret(node_key.digest())
 
 
 def _records(folder: Path, key: Secret[bytes]) -> dict[NodeId, Sequence[Any]]:
@@ -235,16 +237,16 @@ def _records(folder: Path, key: Secret[bytes]) -> dict[NodeId, Sequence[Any]]:
     by_node: dict[NodeId, Sequence[Any]] = {}
     for path in sorted(folder.glob(f"*{_SUFFIX}")):
         node = NodeId(path.name.removesuffix(_SUFFIX))
-        _await_free(path)
+        _await_release(path)
         journal = Journal.open(path, Codec(Machines), _journal_of(folder, key, node)[1])
         by_node[node] = journal.records
         journal.close()
     return by_node
 
 
-def _await_free(path: Path) -> None:
+def _await_release(path: Path) -> None:
     """Wait briefly for a process of a killed run to exit and release its journal."""
-    deadline = time.monotonic() + _ENDING_S
+    deadline = time.monotonic() + _RELEASE_TIMEOUT_S
     with path.open("rb") as file:
         while time.monotonic() < deadline:
             if try_lock(file.fileno()):
@@ -252,23 +254,25 @@ def _await_free(path: Path) -> None:
             time.sleep(0.05)
 
 
-def _read(journal: Journal, digest: bytes, folder: Path, key: Secret[bytes]) -> DayBegun | None:
+def _read_header(
+    journal: Journal, digest: bytes, folder: Path, key: Secret[bytes]
+) -> DayBegun | None:
     """Return the first record of an earlier run; None if there is none or its bids are stale."""
-    opened = next((record for record in journal.records if isinstance(record, DayBegun)), None)
-    if opened is not None and opened.digest[:32] != digest[:32]:
-        advice = f"run without --resume to begin anew; a day after others may need {KEEP_OPTION}"
-        raise InputError([Finding(str(folder), "is of another scenario", advice)])
-    if opened is None or opened.digest != digest:
+    header = next((record for record in journal.records if isinstance(record, DayBegun)), None)
+    if header is not None and header.digest[:32] != digest[:32]:
+        advice = f"run without --resume to start again; a later day may need {KEEP_OPTION}"
+        raise InputError([Finding(str(folder), "belongs to another scenario", advice)])
+    if header is None or header.digest != digest:
         return None
     legacy = [record for record in journal.records if isinstance(record, MachineRecord)]
     if legacy:  # Earlier versions kept all machines' records in one journal.
         for node in sorted({record.node for record in legacy}):
-            path, own = _journal_of(folder, key, NodeId(node))
+            path, node_key = _journal_of(folder, key, NodeId(node))
             path.unlink(missing_ok=True)
-            machine = Journal.open(path, Codec(Machines), own)
+            machine = Journal.open(path, Codec(Machines), node_key)
             for record in legacy:
                 if record.node == node:
                     machine.append(record.record)
             machine.close()
-        journal.compact([opened])
-    return opened
+        journal.compact([header])
+    return header

@@ -30,7 +30,12 @@ from veilgrid.grid.day import Day
 from veilgrid.grid.lindistflow import Limits
 from veilgrid.grid.network import Floats
 from veilgrid.machine import NodeId
-from veilgrid.runtime.supervisor.supervisor import Deployment, ProcessResult, ProcessSpec
+from veilgrid.mpc.field import prime
+from veilgrid.mpc.session.workload import warm_up
+from veilgrid.runtime.supervisor import fork_server
+from veilgrid.runtime.supervisor.lifecycle import ProcessExit
+from veilgrid.runtime.supervisor.spec import ProcessResult, ProcessSpec
+from veilgrid.runtime.supervisor.supervisor import Deployment
 from veilgrid.runtime.supervisor.wiring import Wiring
 from veilgrid.sealed.assembly import (
     AgentArguments,
@@ -53,14 +58,13 @@ PATIENCE_NS: Final = 60_000_000_000
 """Timeout between processes on one host; the supervisor notices a dead process at once."""
 
 START_TIMEOUT_S: Final = 300.0
-RESTARTS_MAX: Final = 2
-"""The maximum number of restarts of a killed process."""
 
 _ENDS = DayEnded | Stopped | SiteOutcome | Collected
-_KERNELS: Final = "_prime.multiply-*.nbi"
+_OUTCOMES = _ENDS | ProgressEvent
+_PARTY_FACTORY: Final = "veilgrid.deploy.local.progress:build_party"
 
 Journals = Callable[[NodeId], tuple[Path, Secret[bytes]]]
-"""Returns the file of a process's journal and the key that encrypts it."""
+"""A function that returns the file of a process's journal and the key that encrypts it."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -84,12 +88,12 @@ class Participants:
     patience_ns: int = PATIENCE_NS
 
     @classmethod
-    def drawn(
-        cls, party_count: int, site_count: int, randomness: Randomness, **more: Any
+    def generate(
+        cls, party_count: int, site_count: int, randomness: Randomness, **options: Any
     ) -> "Participants":
         """Generate fresh keys for a day."""
         keys = Keys.drawn(party_count, site_count, randomness)
-        return cls(keys=keys, name=b"day " + randomness.octets(16).hex().encode(), **more)
+        return cls(keys=keys, name=b"day " + randomness.octets(16).hex().encode(), **options)
 
     def groups(self, day: Day) -> dict[NodeId, list[int]]:
         """Assign buses to site processes, distributing the flexible sites evenly."""
@@ -104,15 +108,15 @@ class Participants:
 def sealed_specs(
     day: Day,
     public: PublicDay,
-    crew: Participants,
+    participants: Participants,
     start: SplittingStates | None = None,
     journals: Journals | None = None,
     alone: Mapping[int, Floats] | None = None,
 ) -> list[ProcessSpec]:
     """Return the processes of a day: the parties, the site processes and the settlement agent."""
-    keys, groups = crew.keys, crew.groups(day)
+    keys, groups = participants.keys, participants.groups(day)
     homes = {bus: group for group, buses in groups.items() for bus in buses}
-    agreement = replace(keys.agreement(crew.name, crew.degree), groups=homes)
+    agreement = replace(keys.agreement(participants.name, participants.degree), groups=homes)
     agreed, packed = PackedAgreement.of(agreement), pack_public(public)
     alone = alone or plans_alone(day)
 
@@ -129,7 +133,7 @@ def sealed_specs(
             journal_key=key,
         )
 
-    def told(buses: list[int]) -> SiteArguments:
+    def site_arguments(buses: list[int]) -> SiteArguments:
         me = "its own process"
         return SiteArguments(
             agreed,
@@ -138,16 +142,16 @@ def sealed_specs(
             {bus: octets_of(alone[bus]) for bus in buses},
             {bus: keys.site_seeds[bus].reveal_to(me) for bus in buses},
             {bus: keys.sites[bus].salt_key.reveal_to(me) for bus in buses},
-            None if start is None else _part(start, buses),
+            None if start is None else _states_of(start, buses),
         )
 
     parties = [
         spec(
             name,
             "party",
-            "veilgrid.deploy.local.progress:build_party",
+            _PARTY_FACTORY,
             "veilgrid.sealed.messages:Record",
-            PartyArguments(agreed, packed, bytes(box), crew.patience_ns),
+            PartyArguments(agreed, packed, bytes(box), participants.patience_ns),
         )
         for name, box in zip(agreement.parties, keys.boxes, strict=True)
     ]
@@ -157,12 +161,12 @@ def sealed_specs(
             "site",
             "veilgrid.deploy.local.progress:build_sites",
             "veilgrid.sealed.site.journal_records:SiteRecord",
-            told(buses),
+            site_arguments(buses),
         )
         for group, buses in groups.items()
     ]
     seed = keys.agent.seed.reveal_to("its own process")
-    paid = AgentArguments(agreed, public.register.unit, seed)
+    agent_arguments = AgentArguments(agreed, public.register.unit, seed)
     factory = "veilgrid.sealed.assembly:build_agent"
     return [
         *parties,
@@ -172,25 +176,25 @@ def sealed_specs(
             "operator",
             factory,
             "veilgrid.sealed.site.settlement_agent:AgentRecord",
-            paid,
+            agent_arguments,
         ),
     ]
 
 
-def _part(last_states: SplittingStates, buses: list[int]) -> SplittingStates:
+def _states_of(last_states: SplittingStates, buses: list[int]) -> SplittingStates:
     """Return the ADMM states of a subset of the buses."""
-    own = [bus for bus in last_states.own if bus in set(buses)]
+    subset = [bus for bus in last_states.own if bus in set(buses)]
     values = doubles_in(last_states.values).reshape(4, len(last_states.own), -1)
-    places = [last_states.own.index(bus) for bus in own]
-    return SplittingStates(own, np.ascontiguousarray(values[:, places]).tobytes())
+    indices = [last_states.own.index(bus) for bus in subset]
+    return SplittingStates(subset, np.ascontiguousarray(values[:, indices]).tobytes())
 
 
-def _joined(parts: list[SplittingStates]) -> SplittingStates:
+def _merge_states(parts: list[SplittingStates]) -> SplittingStates:
     """Merge the ADMM states of all site processes."""
     pairs = [
-        (bus, doubles_in(part.values).reshape(4, len(part.own), -1)[:, place])
+        (bus, doubles_in(part.values).reshape(4, len(part.own), -1)[:, index])
         for part in parts
-        for place, bus in enumerate(part.own)
+        for index, bus in enumerate(part.own)
     ]
     pairs.sort(key=lambda pair: pair[0])
     values = np.stack([values for _, values in pairs], axis=1)
@@ -203,77 +207,50 @@ class SealedDay:
 
     deployment: Deployment
     roles: dict[NodeId, str]
-    _read: dict[NodeId, int] = field(default_factory=dict)
-    _restarts: dict[NodeId, int] = field(default_factory=dict)
-    _told: dict[NodeId, list[Any]] = field(default_factory=dict)
+    _read_counts: dict[NodeId, int] = field(default_factory=dict)
+    _progress: list[ProgressEvent] = field(default_factory=list)
     _ends: dict[NodeId, Any] = field(default_factory=dict)
 
-    @property
-    def processes(self) -> list[dict[str, object]]:
-        """The name, role and process id of each process."""
-        return [
-            {"node": str(node), "role": role, "pid": self.deployment.pid(node)}
-            for node, role in self.roles.items()
-        ]
-
     def wait(
-        self,
-        timeout_s: float,
-        watch: Callable[[NodeId, ProgressEvent], None] | None = None,
-        restarted: Callable[[NodeId], None] | None = None,
+        self, timeout_s: float, watch: Callable[[NodeId, ProgressEvent], None] | None = None
     ) -> bool:
         """Wait until all processes have finished the day; return False on timeout.
 
-        A killed process is restarted and resumes from its journal.
-
-        Parameters
-        ----------
-        timeout_s
-            The maximum time to wait.
-        watch
-            Called with each progress report of a process.
-        restarted
-            Called with the name of each restarted process.
+        ``watch`` is called with each progress report of a process.
 
         Raises
         ------
         RunAborted
-            A process ended by itself, or was killed too often.
+            A process has ended and is not restarted.
         """
 
-        def is_over() -> bool:
-            for node in self.roles:
-                self._take(node, watch)
-            gone = [node for node in self.roles if not self.deployment.is_running(node)]
-            return len(self._ends) == len(self.roles) or bool(gone)
+        def lost() -> list[NodeId]:
+            return [node for node in self.roles if not self.deployment.is_running(node)]
 
-        while self.deployment.wait_until(is_over, timeout_s):
-            if len(self._ends) == len(self.roles):
-                return True
-            for node in [name for name in self.roles if not self.deployment.is_running(name)]:
-                self._restart(node)
-                if restarted is not None:
-                    restarted(node)
+        def is_finished() -> bool:
+            for node in self.roles:
+                self._read_outcomes(node, watch)
+            return len(self._ends) == len(self.roles)
+
+        self.deployment.wait_until(lambda: is_finished() or bool(lost()), timeout_s)
+        if is_finished():
+            return True
+        if nodes := lost():
+            raise RunAborted(self.deployment.failure(nodes[0]))
         return False
 
-    def _take(self, node: NodeId, watch: Callable[[NodeId, ProgressEvent], None] | None) -> None:
-        fresh = self.deployment.outcomes(node, _ENDS | ProgressEvent, self._read.get(node, 0))
-        for outcome in fresh:
-            self._read[node] = self._read.get(node, 0) + 1
+    def _read_outcomes(
+        self, node: NodeId, watch: Callable[[NodeId, ProgressEvent], None] | None
+    ) -> None:
+        first = self._read_counts.setdefault(node, 0)
+        for outcome in self.deployment.outcomes(node, _OUTCOMES, first):
+            self._read_counts[node] += 1
             if isinstance(outcome, _ENDS):
                 self._ends[node] = outcome
                 continue
-            self._told.setdefault(node, []).append(outcome)
+            self._progress.append(outcome)
             if watch is not None:
                 watch(node, outcome)
-
-    def _restart(self, node: NodeId) -> None:
-        self._restarts[node] = self._restarts.get(node, 0) + 1
-        code, last_output = self.deployment.ended(node)
-        if code >= 0 or self._restarts[node] > RESTARTS_MAX:
-            how = f"ended with {code}" if code >= 0 else "was killed too often"
-            raise RunAborted(f"process {node} {how}" + (f": {last_output}" if last_output else ""))
-        self.deployment.restart(node, START_TIMEOUT_S)
 
     @property
     def operator(self) -> Collected | Stopped:
@@ -282,20 +259,18 @@ class SealedDay:
         invariant(isinstance(outcome, Collected | Stopped), "the operator has no sites")
         return outcome  # type: ignore[no-any-return]
 
-    def told(self, kind: type) -> list[Any]:
+    def reports(self, kind: type) -> list[Any]:
         """Return all progress reports of one type."""
-        return [
-            event for events in self._told.values() for event in events if isinstance(event, kind)
-        ]
+        return [event for event in self._progress if isinstance(event, kind)]
 
     def stop(self) -> tuple[Driven, list[ProcessResult]]:
         """Stop all processes; return their outcomes, with sites merged, and their statistics."""
-        results = self.deployment.stop(_ENDS | ProgressEvent)
+        results = self.deployment.stop(_OUTCOMES)
         ends: dict[NodeId, list[Any]] = {node: [end] for node, end in self._ends.items()}
         sites = [self._ends.get(node) for node, role in self.roles.items() if role == "site"]
         planned = [outcome for outcome in sites if isinstance(outcome, SiteOutcome)]
         if len(planned) == len(sites):
-            ends[SITES] = [_together(planned)]
+            ends[SITES] = [_merge_outcomes(planned)]
         driven = Driven(
             ends,
             sum(result.frames_sent for result in results),
@@ -304,18 +279,18 @@ class SealedDay:
         return driven, results
 
 
-def _together(ends: list[SiteOutcome]) -> SiteOutcome:
+def _merge_outcomes(ends: list[SiteOutcome]) -> SiteOutcome:
     """Merge the outcomes of several site processes."""
 
-    def of(name: str) -> Any:
+    def merge(name: str) -> Any:
         return {bus: value for outcome in ends for bus, value in getattr(outcome, name).items()}
 
     return SiteOutcome(
-        setpoints=of("setpoints"),
-        payments=of("payments"),
-        own_costs=of("own_costs"),
-        price_p=of("price_p"),
-        price_q=of("price_q"),
+        setpoints=merge("setpoints"),
+        payments=merge("payments"),
+        own_costs=merge("own_costs"),
+        price_p=merge("price_p"),
+        price_q=merge("price_q"),
         public=ends[0].public,
     )
 
@@ -324,50 +299,43 @@ def _together(ends: list[SiteOutcome]) -> SiteOutcome:
 def deployed(
     day: Day,
     public: PublicDay,
-    crew: Participants,
+    participants: Participants,
     *,
     start: SplittingStates | None = None,
     journals: Journals | None = None,
     wiring: Wiring | None = None,
-    tell: Callable[[str], None] | None = None,
+    tell: Callable[[str], None] = lambda _: None,
+    on_exit: Callable[[ProcessExit], None] = lambda _: None,
     alone: Mapping[int, Floats] | None = None,
 ) -> Iterator[SealedDay]:
-    """Start the processes of a day, and stop each of them by its pid on exit."""
-    specs = sealed_specs(day, public, crew, start, journals, alone)
-    compile_kernels(tell)
+    """Start the processes of a day, keep them running, and stop each by its pid on exit."""
+    if not _are_kernels_compiled():
+        tell("compiling the kernels of secure computation, once per installation")
+        warm_up()  # Otherwise every party would compile the same kernels.
+    specs = sealed_specs(day, public, participants, start, journals, alone)
     with Deployment(specs, wiring=wiring) as deployment:
         deployment.start(START_TIMEOUT_S)
+        deployment.keep_running(on_exit)
         yield SealedDay(deployment, {spec.node: spec.role for spec in specs})
 
 
-def compile_kernels(tell: Callable[[str], None] | None = None) -> None:
-    """Compile the MPC kernels in this process, unless they are cached.
-
-    Otherwise every party would compile the same kernels at startup.
-    """
-    from veilgrid.mpc.field import prime
-    from veilgrid.mpc.session.workload import warm_up
-
-    where = Path(prime.multiply.stats.cache_path)  # type: ignore[attr-defined]
-    if not any(where.glob(_KERNELS)):
-        if tell is not None:
-            tell("compiling the kernels of secure computation, once per installation")
-        warm_up()
+def _are_kernels_compiled() -> bool:
+    return bool(fork_server.cached_signatures(prime.multiply))
 
 
 @dataclass(frozen=True, kw_only=True)
 class ByProcesses:
-    """Plans sealed days in local processes; pass it to :func:`plan_day` as ``drive``.
+    """A solver that plans sealed days in local processes; pass it to :func:`plan_day` as ``drive``.
 
     Attributes
     ----------
     tell
         Called with progress messages for the user.
-    crew
+    participants
         The keys and the name of the day; ``None`` generates fresh ones.
     journals
-        Locates each process's journal; with ``None``, no journal outlives the day.
-    kept
+        The location of each process's journal; with ``None``, no journal outlives the day.
+    on_committed
         Called with the number of committed bids once all parties have journalled them.
 
     The given participants and journals apply only to the first day that is planned. A further one,
@@ -376,10 +344,15 @@ class ByProcesses:
 
     tell: Callable[[str], None]
     site_processes: int = SITE_PROCESSES
-    crew: Participants | None = None
+    participants: Participants | None = None
     journals: Journals | None = None
-    kept: Callable[[int], None] | None = None
-    _planned: list[str] = field(default_factory=list)
+    on_committed: Callable[[int], None] | None = None
+    _planned_days: list[str] = field(default_factory=list)
+
+    def __post_init__(self) -> None:
+        # The fork server loads the libraries while this process prepares the day.
+        if _are_kernels_compiled():
+            fork_server.preload([_PARTY_FACTORY])
 
     def __call__(
         self,
@@ -391,20 +364,33 @@ class ByProcesses:
         alone: Mapping[int, Floats] | None = None,
     ) -> Coordination:
         """Plan a day as :func:`veilgrid.sealed.scheme.plan_sealed` does, and record it."""
-        draw, public = randomness or SystemRandomness(), PublicDay.of(day, limits, SETTINGS)
-        crew, journals, kept = self.crew, self.journals, self.kept
-        if crew is None or self._planned:
-            more = {"site_processes": self.site_processes}
-            crew, journals, kept = Participants.drawn(3, len(day.sites), draw, **more), None, None
-        self._planned.append(day.name)
-        watch = _Watch(public.register.unit, progress, kept, len(crew.keys.boxes))
+        randomness, public = randomness or SystemRandomness(), PublicDay.of(day, limits, SETTINGS)
+        participants, journals, on_committed = self.participants, self.journals, self.on_committed
+        if participants is None or self._planned_days:
+            options = {"site_processes": self.site_processes}
+            participants, journals, on_committed = (
+                Participants.generate(3, len(day.sites), randomness, **options),
+                None,
+                None,
+            )
+        self._planned_days.append(day.name)
+        watch = _ProgressListener(
+            public.register.unit, progress, on_committed, len(participants.keys.boxes)
+        )
         fitted = Start.fitted(start, day)
         with deployed(
-            day, public, crew, start=fitted, journals=journals, tell=self.tell, alone=alone
+            day,
+            public,
+            participants,
+            start=fitted,
+            journals=journals,
+            tell=self.tell,
+            on_exit=lambda ending: self.tell(str(ending)),
+            alone=alone,
         ) as sealed:
-            self.tell(f"{day.name}: {_names(sealed.processes)}")
+            self.tell(f"{day.name}: {_describe_processes(sealed.deployment.processes)}")
             try:
-                while not sealed.wait(60.0, watch, self._restarted):
+                while not sealed.wait(60.0, watch):
                     pass
             except Interrupted:
                 return blank(day, RunStatus.ABORTED, watch.history)
@@ -412,46 +398,48 @@ class ByProcesses:
         coordination = coordination_of(day, driven, SITES, public.register.unit, limits)
         if coordination.status is not RunStatus.CONVERGED:
             return coordination
-        final_states = [state.last_states for state in sealed.told(FinalState)]
-        if day.flexible and len(final_states) == len(crew.groups(day)):
-            coordination = replace(coordination, warm=Start.of(day, _joined(final_states)))
-        salts = {bus: keys.salt(crew.name, bus) for bus, keys in crew.keys.sites.items()}
-        digests: Mapping[int, bytes] = sealed.told(BidsGathered)[-1].digests
-        return on_ledger(day, coordination, digests, salts, draw)
+        final_states = [state.last_states for state in sealed.reports(FinalState)]
+        if day.flexible and len(final_states) == len(participants.groups(day)):
+            coordination = replace(coordination, warm=Start.of(day, _merge_states(final_states)))
+        salts = {
+            bus: keys.salt(participants.name, bus) for bus, keys in participants.keys.sites.items()
+        }
+        digests: Mapping[int, bytes] = sealed.reports(BidsGathered)[-1].digests
+        return on_ledger(day, coordination, digests, salts, randomness)
 
-    def _restarted(self, node: NodeId) -> None:
-        self.tell(f"{node} was killed; it is started again and goes on from its journal")
 
-
-def _names(processes: list[dict[str, object]]) -> str:
+def _describe_processes(processes: list[dict[str, object]]) -> str:
     """List the processes and their pids in one line."""
     return "processes " + ", ".join(
         f"{process['node']} ({process['pid']})" for process in processes
     )
 
 
-class _Watch:
-    """Forwards one party's iterations, and reports once that all parties journalled the bids."""
+class _ProgressListener:
+    """A listener that forwards iterations, and reports when all parties have stored the bids."""
 
     def __init__(
         self,
         unit: float,
         progress: ProgressSink | None,
-        kept: Callable[[int], None] | None,
+        on_committed: Callable[[int], None] | None,
         party_count: int,
     ) -> None:
-        self._unit, self._progress, self._kept = unit, progress, kept
-        self._party_count, self._keepers = party_count, set[NodeId]()
+        self._unit, self._progress, self._on_committed = unit, progress, on_committed
+        self._party_count, self._committed_parties = party_count, set[NodeId]()
         self.history: list[Progress] = []
 
     def __call__(self, node: NodeId, event: ProgressEvent) -> None:
         """Handle a progress report of a process."""
         match event:
             case BidsGathered(digests):
-                self._keepers.add(node)
-                if self._kept is not None and len(self._keepers) == self._party_count:
-                    self._kept(len(digests))
-                    self._kept = None
+                self._committed_parties.add(node)
+                if (
+                    self._on_committed is not None
+                    and len(self._committed_parties) == self._party_count
+                ):
+                    self._on_committed(len(digests))
+                    self._on_committed = None
             case Iterated(iteration, cost, gap, residual) if node == "party-1":
                 unit = self._unit
                 self.history.append(Progress(iteration, residual, gap * unit, cost * unit))
@@ -471,7 +459,7 @@ class SealedRun:
     octets_a_party
         The largest number of bytes that a party sent.
     peak_megabytes
-        Largest resident size of any process.
+        The largest resident size of any process.
     rounds, trips
         The number of MPC rounds, and of one-way messages on the critical path.
     processor_seconds
@@ -507,8 +495,10 @@ def run_sealed(
     """
     check_size(day)
     public = PublicDay.of(day, limits, settings)
-    crew = Participants.drawn(party_count, len(day.sites), SystemRandomness(), degree=degree)
-    with deployed(day, public, crew, wiring=wiring) as sealed:
+    participants = Participants.generate(
+        party_count, len(day.sites), SystemRandomness(), degree=degree
+    )
+    with deployed(day, public, participants, wiring=wiring) as sealed:
         if not sealed.wait(timeout_s):
             raise RunAborted(f"the day did not finish within {timeout_s:.0f} s")
         driven, results = sealed.stop()

@@ -1,8 +1,8 @@
-"""What a running process tells its operators: peers it misses, clocks, counters, health.
+"""The status of a running process, and the HTTP server for health checks and metrics.
 
-``GET /health`` answers 200 while nobody is missing and 503 with the reasons otherwise;
-``GET /metrics`` is for Prometheus. Neither shows anything that the process works on. ``GET
-/figures`` has what a committee has published of late, a signed figure a line.
+``GET /health`` responds with 200 while no peer is missing, and otherwise with 503 and the reasons.
+``GET /metrics`` is for Prometheus. Neither reveals data that the process works on. ``GET /figures``
+returns a committee's latest signed results, one per line.
 """
 
 import http.client
@@ -29,28 +29,28 @@ FIGURES_MAX: Final = 1000
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ProcessStatus:
-    """One moment of a process.
+    """A snapshot of the status of a process.
 
     Attributes
     ----------
     missing
-        Peers it waits for, each with the reason.
+        The peers that it waits for, each with the reason.
     clocks_ahead_s
-        By how much each connected peer's clock was ahead of this host's.
+        The offset of each connected peer's clock from this host's.
     ended_s : seconds since 1970
-        When the last day ended with a result; 0 before the first.
+        The time at which the last day ended with a result; 0 before the first.
     figures, intervals_failed
-        Of a committee: figures it has given since it started, intervals without one.
+        The number of a committee's results since the start, and of intervals without a result.
     figure_s : seconds since 1970
-        End of the interval of its last figure.
+        The end of the interval of the last result.
     round_s
-        Of its coordinator, by question and part: how long the last round took.
+        The duration of the coordinator's last round, by query and phase.
     warnings
-        About the inputs of the current day, such as estimated prices.
+        Warnings about the inputs of the current day, such as estimated prices.
     left_out
         Sites that follow their fallback in the current plan, each with the reason.
     certificate_expires_s : seconds since 1970
-        When the certificate of this process expires.
+        The time at which the certificate of this process expires.
     service_failures, service_warnings
         The present problem of live control, sums, forecasts and billing, by service.
     sums
@@ -79,12 +79,12 @@ class ProcessStatus:
 
     @property
     def is_healthy(self) -> bool:
-        """Nobody is missing, and neither the last day nor a service has failed."""
+        """True if no peer is missing, and neither the last day nor a service has failed."""
         return not self.missing and not self.service_failures and self.state != "failed"
 
 
 class Board:
-    """Where a process writes its status, and any thread reads it."""
+    """The current status of a process, which any thread may read; also a Prometheus collector."""
 
     def __init__(self, node: str, role: str) -> None:
         self.status = ProcessStatus(node=node, role=role)
@@ -99,71 +99,71 @@ class Board:
 
     def ended(self, *, is_planned: bool) -> None:
         """Count a day that is over."""
-        now = self.status
+        status = self.status
         if is_planned:
-            days = now.days_ended + 1
+            days = status.days_ended + 1
             self.update(state="ended", missing={}, days_ended=days, ended_s=time.time())
         else:
-            self.update(state="failed", days_failed=now.days_failed + 1)
+            self.update(state="failed", days_failed=status.days_failed + 1)
 
     def figure(self, line: bytes, time_s: float) -> None:
-        """Show a figure of a committee, and count it."""
+        """Publish and count one result of a committee."""
         self.lines.append(line)
         self.update(figures=self.status.figures + 1, figure_s=time_s)
 
     def collect(self) -> Iterator[Any]:
-        """Yield what Prometheus is told; fits its registries."""
+        """Yield the metrics, as a Prometheus registry expects of a collector."""
         from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily
 
-        now = self.status
+        status = self.status
         yield GaugeMetricFamily(
-            "veilgrid_healthy", "1 while nobody is missing", value=float(now.is_healthy)
+            "veilgrid_healthy", "1 while no peer is missing", value=float(status.is_healthy)
         )
         states = GaugeMetricFamily("veilgrid_state", "1 for the present state", labels=["state"])
         for state in STATES:
-            states.add_metric([state], float(state == now.state))
+            states.add_metric([state], float(state == status.state))
         yield states
         missing = GaugeMetricFamily(
-            "veilgrid_peer_missing", "1 for who is missing", labels=["peer"]
+            "veilgrid_peer_missing", "1 for each missing peer", labels=["peer"]
         )
-        for peer in now.missing:
+        for peer in status.missing:
             missing.add_metric([peer], 1.0)
         yield missing
-        yield from _day_metrics(now)
-        yield from _service_metrics(now)
+        yield from _day_metrics(status)
+        yield from _service_metrics(status)
         ahead = "Seconds by which a peer's clock was ahead"
         clocks = GaugeMetricFamily("veilgrid_peer_clock_ahead_seconds", ahead, labels=["peer"])
-        for peer, seconds in now.clocks_ahead_s.items():
+        for peer, seconds in status.clocks_ahead_s.items():
             clocks.add_metric([peer], seconds)
         yield clocks
-        days = CounterMetricFamily("veilgrid_days", "Days that are over", labels=["result"])
-        days.add_metric(["planned"], now.days_ended)
-        days.add_metric(["failed"], now.days_failed)
+        days = CounterMetricFamily("veilgrid_days", "Days that have ended", labels=["result"])
+        days.add_metric(["planned"], status.days_ended)
+        days.add_metric(["failed"], status.days_failed)
         yield days
         yield GaugeMetricFamily(
-            "veilgrid_last_plan_timestamp_seconds", "When the last plan was agreed", now.ended_s
+            "veilgrid_last_plan_timestamp_seconds", "When the last plan was agreed", status.ended_s
         )
         figures = CounterMetricFamily(
             "veilgrid_intervals", "Intervals of a committee", labels=["result"]
         )
-        figures.add_metric(["figure"], now.figures)
-        figures.add_metric(["failed"], now.intervals_failed)
+        figures.add_metric(["figure"], status.figures)
+        figures.add_metric(["failed"], status.intervals_failed)
         yield figures
         yield GaugeMetricFamily(
-            "veilgrid_last_figure_timestamp_seconds", "Interval of the last figure", now.figure_s
+            "veilgrid_last_figure_timestamp_seconds", "Interval of the last result", status.figure_s
         )
-        took = GaugeMetricFamily(
-            "veilgrid_round_seconds", "Parts of the last round", labels=["question", "part"]
+        durations = GaugeMetricFamily(
+            "veilgrid_round_seconds", "Phases of the last round", labels=["question", "part"]
         )
-        for question, parts in now.round_s.items():
+        for question, parts in status.round_s.items():
             for part, seconds in parts.items():
-                took.add_metric([question, part], seconds)
-        yield took
+                durations.add_metric([question, part], seconds)
+        yield durations
         links = CounterMetricFamily(
             "veilgrid_links", "Counters of this day's links", labels=["what"]
         )
-        for what, count in asdict(self.metrics).items():
-            links.add_metric([what], count)
+        for counter, count in asdict(self.metrics).items():
+            links.add_metric([counter], count)
         yield links
 
 
@@ -202,37 +202,37 @@ def _service_metrics(status: ProcessStatus) -> Iterator[Any]:
 
 
 class PlainHandler(BaseHTTPRequestHandler):
-    """Gives short answers, and waits for nobody for long."""
+    """A base for HTTP handlers with short responses, a timeout and no access log."""
 
     server_version, sys_version = "veilgrid", ""
     timeout = _TIMEOUT_S
 
-    def answer(self, code: int, kind: str, octets: bytes) -> None:
-        """Send a whole answer of this media type."""
+    def answer(self, code: int, kind: str, body: bytes) -> None:
+        """Send a complete response with the media type ``kind``."""
         self.send_response(code)
         self.send_header("Content-Type", kind)
-        self.send_header("Content-Length", str(len(octets)))
+        self.send_header("Content-Length", str(len(body)))
         self.end_headers()
-        self.wfile.write(octets)
+        self.wfile.write(body)
 
     def log_message(self, *_: Any) -> None:
-        """Write no line a question: monitoring asks all day."""
+        """Log nothing, because monitoring sends requests all day."""
 
 
 class ThreadServer:
-    """Answers HTTP from a thread of its own; a context manager.
+    """An HTTP server in a background thread; use it as a context manager.
 
     Parameters
     ----------
     address
         ``HOST:PORT`` to listen on; port 0 lets the system choose.
     advice
-        What to do if that fails.
+        The remedy to print if listening fails.
 
     Raises
     ------
     SetupError
-        The port is taken, or the address is none of this host.
+        The port is taken, or the address does not belong to this host.
     """
 
     def __init__(self, handler: type[PlainHandler], address: str, advice: str) -> None:
@@ -240,7 +240,7 @@ class ThreadServer:
         try:
             self._server = ThreadingHTTPServer((host, port), handler)
         except OSError as error:
-            raise SetupError(f"cannot answer on {address} ({error.strerror}); {advice}") from None
+            raise SetupError(f"cannot listen on {address} ({error.strerror}); {advice}") from None
         self._server.daemon_threads = True
         self.address = f"{host}:{self._server.server_address[1]}"
         self._thread = threading.Thread(
@@ -258,7 +258,7 @@ class ThreadServer:
 
 
 class StatusServer(ThreadServer):
-    """Answers ``/health``, ``/metrics`` and ``/figures``."""
+    """The server of ``/health``, ``/metrics`` and ``/figures``."""
 
     def __init__(self, board: Board, address: str) -> None:
         super().__init__(_handler(board), address, "change `status` in the process's file")
@@ -270,28 +270,28 @@ def split(address: str) -> tuple[str, int]:
     Raises
     ------
     SetupError
-        It is none.
+        The address has another form.
     """
     host, _, port = address.rpartition(":")
     if not host or not port.isdecimal() or int(port) > 65_535:
-        raise SetupError(f"the address {address!r} is no HOST:PORT, for example 127.0.0.1:48000")
+        raise SetupError(f"the address {address!r} must be HOST:PORT, such as 127.0.0.1:48000")
     return host, int(port)
 
 
 def ask_health(address: str) -> tuple[bool, dict[str, Any]]:
-    """Ask a process how it is; return whether it is well, and what it says.
+    """Query ``/health`` of a process; return whether it is healthy, and its status.
 
     Raises
     ------
     SetupError
-        It does not answer.
+        The process does not respond.
     """
     host, port = split(address)
     connection = http.client.HTTPConnection(host, port, timeout=_TIMEOUT_S)
     try:
         connection.request("GET", "/health")
-        answer = connection.getresponse()
-        return answer.status == 200, json.loads(answer.read())
+        response = connection.getresponse()
+        return response.status == 200, json.loads(response.read())
     except (OSError, ValueError, http.client.HTTPException) as error:
         problem = f"no answer on {address} ({type(error).__name__})"
         raise SetupError(f"{problem}; does the process run?") from None
@@ -310,12 +310,12 @@ def _handler(board: Board) -> type[PlainHandler]:
             if self.path == "/metrics":
                 self.answer(200, CONTENT_TYPE_LATEST, generate_latest(registry))
             elif self.path == "/health":
-                now = board.status
-                octets = json.dumps({"healthy": now.is_healthy, **asdict(now)}).encode()
-                self.answer(200 if now.is_healthy else 503, "application/json", octets)
+                status = board.status
+                body = json.dumps({"healthy": status.is_healthy, **asdict(status)}).encode()
+                self.answer(200 if status.is_healthy else 503, "application/json", body)
             elif self.path == "/figures":
-                octets = b"".join(line + b"\n" for line in tuple(board.lines))
-                self.answer(200, "application/x-ndjson", octets)
+                body = b"".join(line + b"\n" for line in tuple(board.lines))
+                self.answer(200, "application/x-ndjson", body)
             else:
                 self.answer(404, "text/plain", b"/health, /metrics or /figures\n")
 

@@ -33,7 +33,7 @@ from veilgrid.tables.reader import Notes, likewise, told_once
 
 POLL_S: Final = 5.0
 _PLAUSIBLE_FACTOR: Final = 20.0
-"""A reading may exceed the largest planned power of the process's sites, or 2.5 kW, this much."""
+"""The factor by which a reading may exceed the sites' largest planned power, or 2.5 kW."""
 _log = logging.getLogger("veilgrid.node")
 
 
@@ -76,12 +76,12 @@ def settle_past_days(settings: Settings, out: Path) -> list[Path]:
     Raises
     ------
     InputError
-        With all errors in the readings. The other days are still settled.
+        The readings are invalid; it lists all errors. The other days are still settled.
     """
     written, errors = [], list[Finding]()
     for day, (plan_path, data) in plan_files(settings).items():
-        own = settings.own_folder / day
-        files = [path for path in own.glob("[!.~]*") if are_readings(path.name)]
+        day_folder = settings.own_folder / day
+        files = [path for path in day_folder.glob("[!.~]*") if are_readings(path.name)]
         path = out / day / f"{settings.node}.settled.json"
         if not files or not data.is_dir():
             continue
@@ -93,7 +93,7 @@ def settle_past_days(settings: Settings, out: Path) -> list[Path]:
             contents = {file.name: file.read_bytes() for file in files}
             metered = _read_meters(contents, scenario, plan, notes)
         except InputError as error:
-            errors += [replace(one, where=f"{day}/{one.where}") for one in error.findings]
+            errors += [replace(item, where=f"{day}/{item.where}") for item in error.findings]
             continue
         price = settings.deployment.deviation_price
         result = settled(scenario.day(), plan, metered, scenario.network.base_mva, price)
@@ -146,7 +146,7 @@ def settled(
     base_mva: float,
     deviation_price: float,
 ) -> dict[str, Any]:
-    """Return what each site pays for its deviations, and what the substation receives.
+    """Return each site's payment for its deviations, and the amount that the substation receives.
 
     Parameters
     ----------

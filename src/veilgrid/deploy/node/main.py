@@ -1,4 +1,4 @@
-"""What an owner starts: one process, for one day or day after day [deploy 3]."""
+"""The main loop of ``veilgrid node``: plan one day, or one day after another [deploy 3]."""
 
 import contextlib
 import itertools
@@ -19,7 +19,6 @@ from veilgrid.deploy.daily.store import announced_deployment, settings_under
 from veilgrid.deploy.daily.transport import serving
 from veilgrid.deploy.day_files import at_gate_closure, keep_plan, tariff_warnings
 from veilgrid.deploy.gate_closure import Turn, following, present
-from veilgrid.deploy.local.masked import result_told
 from veilgrid.deploy.node.health import Board
 from veilgrid.deploy.node.imbalance_settlement import settling_in_background
 from veilgrid.deploy.node.role import Work
@@ -39,24 +38,24 @@ from veilgrid.runtime.driver import EXIT_BUG, run_guarded
 from veilgrid.runtime.node import until_fatal
 from veilgrid.sealed.ledger.record import is_sound
 
-_AGAIN_S: Final = 5.0
+_RETRY_S: Final = 5.0
 _log = logging.getLogger("veilgrid.node")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Options:
-    """How a process waits, and where it writes.
+    """The timeouts of a process, and its output folder.
 
     Attributes
     ----------
     wait_s
-        For its peers.
+        The time to wait for the peers.
     linger_s
-        It serves others so long after the end.
+        The time for which it keeps serving its peers after the day has ended.
     stays
-        Whether it goes on serving until it is stopped.
+        If True, it keeps serving until it is stopped.
     out
-        Folder for plans; None writes none.
+        The folder for plans; with None, no files are written.
     """
 
     wait_s: float
@@ -67,14 +66,14 @@ class Options:
 
 @dataclass(slots=True)
 class OneDay:
-    """One day of one process: its outcome, told, written and returned.
+    """One day of one process, whose outcome is logged, written and turned into an exit code.
 
     Attributes
     ----------
     left_out
         Site processes that the bulletin leaves out, each with the reason.
     found
-        What is printed as JSON.
+        The result, as ``--json`` prints it.
     """
 
     settings: Settings
@@ -100,7 +99,7 @@ class OneDay:
         ended = [False]
 
         async def main() -> int:
-            manners = Manners(
+            serve_options = Manners(
                 wait_s=self.options.wait_s,
                 linger_s=self.options.linger_s,
                 stays=self.options.stays,
@@ -109,12 +108,14 @@ class OneDay:
                 if self.settings.turn is None
                 else self.settings.deployment.patience_s,
                 left_out=frozenset(self.left_out),
-                tell=lambda text, is_bad: _log.log(30 if is_bad else 20, "%s", text),
+                tell=lambda text, is_warning: (_log.warning if is_warning else _log.info)(
+                    "%s", text
+                ),
                 on_outcome=lambda outcome: self._on_outcome(work, outcome),
                 board=self.board,
                 is_stopped=self.stop.is_set,
             )
-            ended[0], self.is_stopped = await serve(self.settings, work.part, manners)
+            ended[0], self.is_stopped = await serve(self.settings, work.part, serve_options)
             return 0
 
         code = run_guarded(until_fatal(main()))
@@ -137,7 +138,7 @@ class OneDay:
             _log.error("the day has ended without a result: %s", outcome.reason)
         elif part.is_end(outcome):
             self._last = outcome
-            _tell_end(outcome)
+            _log_end(outcome)
             self._report_exclusions(work, outcome)
             self._write(work, is_ended=True)
 
@@ -156,20 +157,20 @@ class OneDay:
     def _write(self, work: Work, *, is_ended: bool) -> None:
         """Write the plan as soon as it is agreed on, and again if the end has added to it."""
         sites = work.plan() if is_ended else []
-        told = [{key: value for key, value in one.items() if key != "kept"} for one in sites]
-        self.found = _found(self.settings, work.part.day, self._last, told)
+        plans = [{key: value for key, value in site.items() if key != "kept"} for site in sites]
+        self.found = _result_json(self.settings, work.part.day, self._last, plans)
         self.found |= _notices(self.board)
-        octets = json.dumps(self.found, indent=1).encode() + b"\n"
-        if not is_ended or octets == self._written:
+        document = json.dumps(self.found, indent=1).encode() + b"\n"
+        if not is_ended or document == self._written:
             return
-        # Devices follow what is kept, and the next day begins there.
+        # Devices follow the stored plan, and the next day starts from its end.
         if is_wanted(self._last) or _status(self._last) == "iteration_limit":
-            keep_plan(self.settings, [one for one in sites if "kept" in one])
-        self._written, folder = octets, self.options.out
+            keep_plan(self.settings, [site for site in sites if "kept" in site])
+        self._written, folder = document, self.options.out
         if folder is None:
             return
         node = self.settings.node
-        for name, content in {"json": octets, **work.files()}.items():
+        for name, content in {"json": document, **work.files()}.items():
             folder.mkdir(parents=True, exist_ok=True)
             path = folder / f"{node}.{name}"
             write_private(path, content)
@@ -177,19 +178,19 @@ class OneDay:
 
 
 class EveryDay:
-    """Plan one day after the other until the process is stopped.
+    """A loop that plans one day after another until the process is stopped.
 
-    What fails on the way (a full disk, peers that are not there) is tried again until the next
-    turn begins; a day is never planned twice, for its journal says that it has ended.
+    After a transient fault, such as a full disk or missing peers, the day is tried again until the
+    next gate closure. A day is never planned twice, because its journal records that it has ended.
 
     Parameters
     ----------
-    settings
-        Read again before each turn, so that what was copied here counts from then on.
+    read
+        Returns the settings. It is called before each planning run, so edited files take effect.
     options
-        ``stays`` is not looked at.
+        The options of each day; ``stays`` is ignored.
     rehearsals
-        Instead of waiting for gate closures, plan so many days at once, and end.
+        If positive, plan this many days without waiting for gate closures, and then exit.
     """
 
     def __init__(
@@ -226,7 +227,7 @@ class EveryDay:
             if code == EXIT_BUG or planned == self._rehearsals:
                 return worst
             later = following(self._read().deployment, turn)
-            if self._rehearsals or not self._is_again(later, run if code else None):
+            if self._rehearsals or not self._await_next_turn(later, run if code else None):
                 turn = later
             if self._stopped.is_set():
                 break
@@ -235,24 +236,24 @@ class EveryDay:
     def _folder(self, settings: Settings) -> Path:
         return self._options.out or settings.deployment_path.parent / "plans"
 
-    def _is_again(self, later: Turn, failed_run: int | None) -> bool:
-        """Wait for the next turn; True if everybody raises ``run`` to plan a failed one anew."""
-        _log.info("%s is planned at its gate closure, in %s", later.name, _hours(later))
+    def _await_next_turn(self, later: Turn, failed_run: int | None) -> bool:
+        """Wait for the next gate closure; return True if ``run`` is raised to repeat a day."""
+        _log.info("%s is planned at its gate closure, in %s", later.name, _time_until(later))
         while (left := later.begins_s - time.time()) > 0 and not self._stopped.is_set():
             if failed_run is not None and self._read().deployment.run > failed_run:
                 return True
-            self._stopped.wait(min(left, _AGAIN_S))  # A clock that is set right counts at once.
+            self._stopped.wait(min(left, _RETRY_S))  # A corrected clock takes effect at once.
         return False
 
     def _plan(self, turn: Turn) -> int:
-        """Plan one turn, again and again until it has ended or the next one begins."""
+        """Repeat one planning run until it has ended or the next one is due."""
         end_s = following(self._read().deployment, turn).begins_s
-        given_up_s = end_s
+        give_up_s = end_s
         if self._rehearsals:
-            end_s, given_up_s = math.inf, time.time() + 2 * self._options.wait_s
+            end_s, give_up_s = math.inf, time.time() + 2 * self._options.wait_s
         while True:
             try:
-                code, is_final = self._tried(turn, end_s)
+                code, is_final = self._attempt(turn, end_s)
             except RunAborted as error:
                 _log.error("%s: %s", turn.name, error)
                 self._board.update(warnings=(*self._board.status.warnings, str(error)))
@@ -263,14 +264,14 @@ class EveryDay:
                 code, is_final = error.exit_code, False
             if is_final or self._stopped.is_set():
                 return code
-            if time.time() + _AGAIN_S >= given_up_s:
+            if time.time() + _RETRY_S >= give_up_s:
                 _log.error("%s was not planned", turn.name)
                 self._board.ended(is_planned=False)
                 return code
-            self._stopped.wait(_AGAIN_S)
+            self._stopped.wait(_RETRY_S)
 
-    def _tried(self, turn: Turn, end_s: float) -> tuple[int, bool]:
-        """Plan a turn once; return the exit code, and whether trying again is of no use."""
+    def _attempt(self, turn: Turn, end_s: float) -> tuple[int, bool]:
+        """Attempt a planning run; return the exit code, and whether that result is final."""
         settings, left_out = self._read(), dict[str, str]()
         out, inputs = self._folder(settings) / turn.slug, None
         self._board.update(day=turn.name, state="waiting", left_out={}, warnings=())
@@ -282,7 +283,8 @@ class EveryDay:
                 bulletin = fetch_bulletin(settings, turn, pause)
             inputs, left_out = bulletin.inputs, dict(bulletin.left_out)
             if all(
-                one.node != settings.node for one in announced_deployment(settings, inputs).process
+                entry.node != settings.node
+                for entry in announced_deployment(settings, inputs).process
             ):
                 left_out[settings.me.node] = "it was not a member at gate closure"
             else:
@@ -314,7 +316,7 @@ class EveryDay:
         return code, code not in (SetupError.exit_code, TransportError.exit_code)
 
     def _pause_until(self, end_s: float) -> Pause:
-        """Return a function that waits for the bulletin and shows for whom, until a deadline."""
+        """Return a function that waits for the bulletin until a deadline, and reports the cause."""
         if self._rehearsals:
             end_s = time.time() + self._options.wait_s
         logged: set[str] = set()
@@ -331,7 +333,7 @@ class EveryDay:
         return pause
 
     def _write_absence(self, turn: Turn, reason: str) -> None:
-        """Write why this process has no plan where its plan would have been."""
+        """Write a result file that gives the reason why this process has no plan."""
         settings = self._read()
         head = {"node": settings.me.node, "role": settings.me.role, "day": turn.name}
         self.found = {**head, "status": "left_out", "reason": reason, "sites": []} | _notices(
@@ -347,54 +349,56 @@ class EveryDay:
 
 def _by_site(settings: Settings, left_out: dict[str, str]) -> dict[str, str]:
     """Return the reason for each bus of the processes that are left out."""
-    entries = [one for one in settings.deployment.process if one.node in left_out]
-    return {bus: f"{one.node}: {left_out[one.node]}" for one in entries for bus in one.buses}
+    entries = [entry for entry in settings.deployment.process if entry.node in left_out]
+    return {
+        bus: f"{entry.node}: {left_out[entry.node]}" for entry in entries for bus in entry.buses
+    }
 
 
 def _notices(board: Board) -> dict[str, Any]:
     return {"warnings": list(board.status.warnings), "left_out": dict(board.status.left_out)}
 
 
-def _hours(turn: Turn) -> str:
+def _time_until(turn: Turn) -> str:
     minutes = max(round((turn.begins_s - time.time()) / 60), 0)
     return f"{minutes // 60} h {minutes % 60:02d} min"
 
 
 def is_wanted(outcome: Any) -> bool:
-    """Whether a day ended with a plan that can be carried out."""
+    """Return whether a day ended with a plan that can be carried out."""
     if isinstance(outcome, DayResult):
         return outcome.status == "converged" and outcome.is_ac_passed
     return _is_sound(outcome) and _status(outcome) in ("closed", "converged")
 
 
 def _is_sound(outcome: Any) -> bool:
-    """Whether the AC power flow passes the plan of a sealed day, if there is one."""
+    """Return whether the plan of a sealed day, if there is one, passes the AC power flow."""
     certificate = getattr(outcome, "public", {}).get("certificate")
     return not certificate or is_sound(certificate.get("electrical", {}))
 
 
 def _status(outcome: Any) -> str:
-    """Return how the day ended: as a sealed day opens it, else only that it was closed."""
+    """Return the public status of a sealed day, or ``closed`` if the outcome has none."""
     if outcome is None:
         return "stopped"
     return str(getattr(outcome, "public", {}).get("status", "closed"))
 
 
-def _found(
+def _result_json(
     settings: Settings, day: str, outcome: Any, plan: list[dict[str, Any]]
 ) -> dict[str, Any]:
     head = {"node": settings.me.node, "role": settings.me.role, "day": day}
     if isinstance(outcome, DayResult):
-        return {**head, **result_told(outcome)}
-    told = getattr(outcome, "public", {})
-    more = {"unrecorded": told["unrecorded"]} if "unrecorded" in told else {}
-    if electrical := (told.get("certificate") or {}).get("electrical"):
+        return {**head, **outcome.as_json()}
+    public = getattr(outcome, "public", {})
+    details = {"unrecorded": public["unrecorded"]} if "unrecorded" in public else {}
+    if electrical := (public.get("certificate") or {}).get("electrical"):
         extremes = {key: electrical.get(key) for key in ("vm_min_pu", "vm_max_pu", "loading_max")}
-        more["ac_check"] = {"passed": is_sound(electrical), **extremes}
-    return {**head, "status": _status(outcome), "sites": plan, **more}
+        details["ac_check"] = {"passed": is_sound(electrical), **extremes}
+    return {**head, "status": _status(outcome), "sites": plan, **details}
 
 
-def _tell_end(outcome: Any) -> None:
+def _log_end(outcome: Any) -> None:
     if isinstance(outcome, DayResult):
         cost = "unknown" if outcome.cost is None else f"{outcome.cost:,.2f}"
         _log.info("%s: cost %s, %d iterations", outcome.status, cost, outcome.iterations)
@@ -404,4 +408,4 @@ def _tell_end(outcome: Any) -> None:
     if absent:
         _log.warning("the ledger has no record of %s", ", ".join(absent))
     if not _is_sound(outcome):
-        _log.error("the AC power flow does not pass its plan: it must not be carried out")
+        _log.error("the plan fails the AC power flow and must not be carried out")

@@ -1,4 +1,4 @@
-"""What the processes of a masked day do, by their roles [deploy 3]."""
+"""The work of each role of a masked day in a deployment folder [deploy 3]."""
 
 from collections.abc import Sequence
 from typing import Any, Final
@@ -7,57 +7,44 @@ import msgspec
 
 from veilgrid.coordination.baselines import with_own_rule_choices
 from veilgrid.deploy.attested_roles import attested
-from veilgrid.deploy.node.role import Work, agreement_in, check, ordered, planned, provider_of
+from veilgrid.deploy.node.role import (
+    Work,
+    check_membership,
+    ledger_agreement,
+    planned,
+    provider_of,
+    with_ordering_engine,
+)
 from veilgrid.deploy.node.serve import Part
 from veilgrid.deploy.settings import Settings
 from veilgrid.grid.day import Day
 from veilgrid.grid.lindistflow import Limits
 from veilgrid.ledger.day.client import bus_of, client_of
-from veilgrid.machine import Machine, NodeId
+from veilgrid.machine import Machine
 from veilgrid.masked import messages
-from veilgrid.masked.assembly import (
-    PATIENCE,
-    build_group,
-    build_operator,
-    build_validator,
-    build_worker,
-    group_arguments,
-    operator_arguments,
-    validator_arguments,
-)
+from veilgrid.masked.assembly import PATIENCE, build_role, needs_evidence, role_arguments
 from veilgrid.masked.messages import Closed, DayResult
 from veilgrid.secret import SystemRandomness
 
 ROLES: Final = frozenset({"operator", "site", "validator", "worker"})
 
 
-def masked(settings: Settings, day: Day, base_mva: float) -> Work:
-    """Return what a process does on a masked day, by its role."""
+def masked_work(settings: Settings, day: Day, base_mva: float) -> Work:
+    """Return the work of this process on a masked day."""
     day = with_own_rule_choices(day)
     buses, limits = [str(site.name) for site in day.sites], Limits.of(day.network)
-    check(settings, buses, ROLES, is_flexible=bool(day.flexible))
-    agreement = agreement_in(settings, day.name, buses, day.flexible)
+    check_membership(settings, buses, ROLES, is_flexible=bool(day.flexible))
+    agreement = ledger_agreement(settings, day.name, buses, day.flexible)
     agreement = msgspec.structs.replace(agreement, patience=PATIENCE)
-    me, role, signer = settings.node, settings.me.role, settings.signer()
-    held: list[Machine] = []
+    me, signer = settings.node, settings.signer()
+    machines: list[Machine] = []
 
     def build(records: Sequence[Any]) -> Machine:
-        own: dict[NodeId, bytes] = {}  # The agreement holds all keys.
-        machine: Machine
-        if role == "operator":
-            told = operator_arguments(day, limits, agreement)
-            machine = build_operator(me, told, records, signer, own)
-        elif role == "validator":
-            public = validator_arguments(day, limits, agreement)
-            machine = build_validator(me, public, records, signer, own)
-        elif role == "worker":
-            machine = build_worker(me, agreement, records, signer, own)
-        else:
-            group = group_arguments(day, limits, agreement, str(me))
-            machine = build_group(me, group, records, signer, SystemRandomness(), own)
-        if agreement.is_attested and role != "operator":
+        arguments = role_arguments(me, day, limits, agreement)
+        machine = build_role(me, arguments, records, signer, SystemRandomness(), verify_keys={})
+        if needs_evidence(me, agreement):
             machine = attested(machine, me, agreement, provider_of(settings), settings.policy_path)
-        held.append(machine)
+        machines.append(machine)
         return machine
 
     part = Part(
@@ -70,23 +57,23 @@ def masked(settings: Settings, day: Day, base_mva: float) -> Work:
         needed=frozenset(),
         is_end=lambda outcome: isinstance(outcome, DayResult | Closed),
     )
-    if role != "site":
-        return Work(ordered(part, settings, agreement))
-    return Work(part, plan=lambda: _plan(held[-1], base_mva), machines=held)
+    if settings.me.role != "site":
+        return Work(with_ordering_engine(part, settings, agreement))
+    return Work(part, plan=lambda: _site_plans(machines[-1], base_mva))
 
 
-def _plan(machine: Any, base_mva: float) -> list[dict[str, Any]]:
-    """Read what the sites of a process do, from its own edge devices."""
+def _site_plans(machine: Any, base_mva: float) -> list[dict[str, Any]]:
+    """Read the plans of a process's sites from its edge devices."""
     view = machine.ledger.view
     payments = dict(view.settlement.payments) if view.settlement is not None else {}
-    found = []
+    plans = []
     for bus in [bus_of(name) for name in machine.devices]:
         device = machine.devices[client_of(bus)]
-        is_still = client_of(bus) in view.excluded or device.edge is None
-        x = device.site.uncontrolled if is_still else device.setpoints
+        follows_fallback = client_of(bus) in view.excluded or device.edge is None
+        x = device.site.uncontrolled if follows_fallback else device.setpoints
         amount = payments.get(client_of(bus))
         payment = None if amount is None else amount / 1e6
-        found.append(
+        plans.append(
             planned(device.site, x, base_mva, payment=payment, cost_alone=device.cost_alone)
         )
-    return found
+    return plans

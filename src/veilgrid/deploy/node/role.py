@@ -1,8 +1,8 @@
-"""What processes of any deployment on disk have in common on a day [deploy 3]."""
+"""Membership checks, day names and site plans, which all schemes share [deploy 3]."""
 
 import hashlib
 from collections.abc import Callable, Iterator, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from typing import Any, Final
 
 import numpy as np
@@ -14,54 +14,53 @@ from veilgrid.errors import Finding, InputError, SetupError
 from veilgrid.grid.network import Floats
 from veilgrid.grid.site import Site
 from veilgrid.ledger.day.client import LedgerAgreement
-from veilgrid.machine import Machine
+from veilgrid.plan import schemes
 
 SEALED_ROLES: Final = frozenset({"operator", "party", "site", "validator"})
 
 
 @dataclass(slots=True)
 class Work:
-    """A part, and what its owner may read when the day has ended.
+    """A process's part in a day, and the results that its owner may read afterwards.
 
     Attributes
     ----------
     plan
-        Of a process of sites: what each of its own sites does, pays and costs; else empty.
+        Returns the set-points, payment and cost of each site that the process may know.
     files
-        What else it leaves, by the end of the name; else empty.
+        Returns further result files, by the suffix of their names.
     buses
-        Names of all buses in the network's order, for the sites that a sealed day excludes.
+        The names of all buses in the network's order, to name the sites that a sealed day excludes.
     """
 
     part: Part
     plan: Callable[[], list[dict[str, Any]]] = list
     files: Callable[[], dict[str, bytes]] = dict
-    machines: list[Machine] = field(default_factory=list)
     buses: Sequence[str] = ()
 
 
-def check(
+def check_membership(
     settings: Settings, names: Sequence[str], roles: frozenset[str], *, is_flexible: bool
 ) -> None:
-    """Refuse a directory that does not fit the buses of its day, and roles without work.
+    """Reject a ``deployment.toml`` that does not match the day's buses, and unused roles.
 
     Raises
     ------
     InputError
-        All that does not fit.
+        The membership does not match; the error lists every mismatch.
     SetupError
-        The scheme has nothing to do for this process.
+        The scheme does not use the role of this process.
     """
     findings = list(_findings(settings, names))
     if not is_flexible:
-        problem = "no site has a choice"
+        problem = "has no flexible devices"
         findings.append(Finding(settings.deployment.scenario, problem, "there is nothing to plan"))
     if findings:
         raise InputError(findings)
     scheme, role = settings.deployment.scheme, settings.me.role
     if role not in roles:
         raise SetupError(
-            f"a {scheme} day has nothing to do for a process of role {role}: "
+            f"a {scheme} day does not use a process of role {role}: "
             f"it is run by processes of role {', '.join(sorted(roles))}"
         )
 
@@ -71,41 +70,41 @@ def _findings(settings: Settings, names: Sequence[str]) -> Iterator[Finding]:
     if deployment.scheme not in SCHEMES:
         problem = f"is {deployment.scheme!r}"
         yield Finding(f"{where}, key scheme", problem, f"one of {', '.join(SCHEMES)}")
-    owned = {bus for one in deployment.process for bus in one.buses}
+    owned = {bus for entry in deployment.process for bus in entry.buses}
     for bus in sorted(owned - set(names)):
         problem = f"bus {bus} is not in scenario {deployment.scenario}"
-        yield Finding(f"{where}, key buses", problem, "make the folder anew with `veilgrid init`")
+        yield Finding(f"{where}, key buses", problem, "run `veilgrid init` again")
     for bus in [name for name in names if name not in owned]:
         problem = f"no process runs the edge device of bus {bus}"
         yield Finding(f"{where}, key buses", problem, "add it with `veilgrid key new --role site`")
-    present = {str(one.role) for one in deployment.process}
-    needed = {"masked": ("validator", "worker"), "sealed": ("party",)}
-    for role in needed.get(deployment.scheme, ()):
+    present = {str(entry.role) for entry in deployment.process}
+    scheme = schemes.SCHEMES.get(deployment.scheme)
+    for role in scheme.required_roles if scheme else ():
         if role not in present:
             problem = f"no process of role {role}, which a {deployment.scheme} day needs"
-            yield Finding(where, problem, "make the folder anew with `veilgrid init`")
+            yield Finding(where, problem, "run `veilgrid init` again")
 
 
 def names_of(settings: Settings, role: str) -> tuple[str, ...]:
-    """Return the processes of a role, in the directory's order."""
-    return tuple(one.node for one in settings.deployment.process if one.role == role)
+    """Return the names of the processes of a role, in the order of ``deployment.toml``."""
+    return tuple(entry.node for entry in settings.deployment.process if entry.role == role)
 
 
 def groups_of(settings: Settings) -> dict[str, str]:
-    """Return which process runs the edge device of each bus."""
-    return {bus: one.node for one in settings.deployment.process for bus in one.buses}
+    """Return the name of the process that runs the edge device of each bus."""
+    return {bus: entry.node for entry in settings.deployment.process for bus in entry.buses}
 
 
-def _key(one: ProcessEntry) -> bytes:
-    return bytes.fromhex(one.verify_key)
+def _verify_key(entry: ProcessEntry) -> bytes:
+    return bytes.fromhex(entry.verify_key)
 
 
-def agreement_in(
+def ledger_agreement(
     settings: Settings, name: str, buses: Sequence[str], flexible: Sequence[int]
 ) -> LedgerAgreement:
-    """Return who takes part in a day on a ledger; the same from every process's files.
+    """Return the membership of a day's ledger, which is the same in every process's files.
 
-    ``flexible`` are the numbers of the buses with a choice.
+    ``flexible`` holds the indices of the buses with flexible devices.
     """
     return LedgerAgreement(
         day=day_of(settings, name),
@@ -115,19 +114,19 @@ def agreement_in(
         buses=tuple(buses),
         flexible=tuple(flexible),
         groups=groups_of(settings),
-        keys={one.node: _key(one) for one in settings.deployment.process},
+        keys={entry.node: _verify_key(entry) for entry in settings.deployment.process},
         is_attested=settings.deployment.attested,
         has_engine=settings.deployment.ledger == "cometbft",
     )
 
 
-def ordered(part: Part, settings: Settings, agreement: LedgerAgreement) -> Part:
-    """Return a process's part, with the engine that orders its ledger if it needs one.
+def with_ordering_engine(part: Part, settings: Settings, agreement: LedgerAgreement) -> Part:
+    """Add CometBFT to a validator's part if the deployment's ledger runs on it.
 
     Raises
     ------
     SetupError
-        The engine, or what speaks to it, is not installed.
+        CometBFT or the Python packages for its interface are not installed.
     """
     if not agreement.has_engine or settings.me.role != "validator":
         return part
@@ -139,12 +138,12 @@ def ordered(part: Part, settings: Settings, agreement: LedgerAgreement) -> Part:
 
 
 def provider_of(settings: Settings) -> Provider:
-    """Return what makes a process's evidence.
+    """Return the provider of this process's attestation evidence.
 
     Raises
     ------
     SetupError
-        The deployment asks for evidence, and this process has nothing to make it with.
+        The deployment requires evidence, but no provider is configured.
     """
     provider = settings.hardware_provider() or settings.provider()
     if provider is None:
@@ -163,11 +162,11 @@ def planned(
     payment: float | None,
     cost_alone: float | None,
 ) -> dict[str, Any]:
-    """Write what one site's devices do; ``x`` (variable,) is None if it is not known.
+    """Return one site's plan as a JSON object; ``x`` (variable,) is None if it is not known.
 
-    ``kept`` is for the process itself: from there the rest of the day is planned again.
+    The key ``kept`` is internal: the process needs it to plan the rest of the day again.
     """
-    told: dict[str, Any] = {
+    plan: dict[str, Any] = {
         "site": str(site.name),
         "payment": None if payment is None else round(payment, 6),
         "cost": None if x is None else site.cost(x),
@@ -175,24 +174,25 @@ def planned(
         "devices": [],
     }
     if x is None:
-        return told
-    told["kept"] = {name: a.tolist() for name, a in _kept(site, x)}
+        return plan
+    arrays = {"x": np.asarray(x), "load_p": site.load_p, "load_q": site.load_q}
+    plan["kept"] = {name: values.tolist() for name, values in arrays.items()}
     count = site.interval_count
     for name in dict.fromkeys(span.device for span in site.spans):
-        own = [span for span in site.spans if span.device == name]
-        columns = slice(own[0].start, own[-1].start + count)
+        spans = [span for span in site.spans if span.device == name]
+        columns = slice(spans[0].start, spans[-1].start + count)
         power = np.asarray(site.inject_p[:, columns] @ x[columns]) * base_mva
-        does = {"device": name, "kind": own[0].kind, "p_mw": [round(float(p), 9) for p in power]}
-        for span in own:
+        device = {
+            "device": name,
+            "kind": spans[0].kind,
+            "p_mw": [round(float(p), 9) for p in power],
+        }
+        for span in spans:
             if span.group == "energy":
                 energy = x[span.start : span.start + count] * base_mva
-                does["energy_mwh"] = [round(float(e), 9) for e in energy]
-        told["devices"].append(does)
-    return told
-
-
-def _kept(site: Site, x: Floats) -> list[tuple[str, Floats]]:
-    return [("x", np.asarray(x)), ("load_p", site.load_p), ("load_q", site.load_q)]
+                device["energy_mwh"] = [round(float(e), 9) for e in energy]
+        plan["devices"].append(device)
+    return plan
 
 
 def day_of(settings: Settings, name: str) -> str:
@@ -204,6 +204,6 @@ def day_of(settings: Settings, name: str) -> str:
 
 
 def session_of(settings: Settings, name: str) -> bytes:
-    """Return a name of the day that binds who takes part, from the directory alone."""
+    """Return a session name that binds the day to the contents of ``deployment.toml``."""
     digest = hashlib.sha256(settings.deployment_path.read_bytes()).hexdigest()
     return f"{day_of(settings, name)} {digest}".encode()

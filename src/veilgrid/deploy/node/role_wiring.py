@@ -1,25 +1,26 @@
-"""What a process of a deployment on disk does on its day: by the scheme that was agreed on."""
+"""Selection of a process's work for one day, by the scheme of its deployment."""
 
 from veilgrid.deploy.node.intraday_replan import with_past
-from veilgrid.deploy.node.masked_roles import masked
+from veilgrid.deploy.node.masked_roles import masked_work
 from veilgrid.deploy.node.role import Work
-from veilgrid.deploy.node.sealed_roles import sealed
+from veilgrid.deploy.node.sealed_roles import sealed_work
 from veilgrid.deploy.settings import Settings
+from veilgrid.plan.schemes import uses_mpc
 from veilgrid.scenario.folders import open_scenario
 
 
 def work_of(settings: Settings) -> Work:
-    """Read what the process may know of the day, and return what it does.
+    """Read the inputs that the process may see, and return its work for the day.
 
     Raises
     ------
     InputError
-        All that is wrong with the scenario, or between it and the directory.
+        The scenario is invalid or does not match ``deployment.toml``.
     SetupError
-        The scheme of the deployment has nothing to do for this role, or a file cannot be read.
+        The scheme of the deployment does not use this role, or a file cannot be read.
     """
-    if settings.deployment.scheme == "sealed":
-        return sealed(settings)
+    if uses_mpc(settings.deployment.scheme):
+        return sealed_work(settings)
     scenario = open_scenario(settings.scenario)
     base_mva = scenario.network.base_mva
-    return masked(settings, with_past(settings, scenario.day(), base_mva), base_mva)
+    return masked_work(settings, with_past(settings, scenario.day(), base_mva), base_mva)

@@ -1,7 +1,8 @@
-"""What a process of a sealed day has read before it begins, and from where [deploy 4].
+"""The inputs that a process of a sealed day reads before it starts [deploy 4].
 
-With a register in the directory, everybody reads that, and a process of sites the scenario of its
-own buses besides. Without one every process reads the whole scenario and keeps its role's part.
+If the deployment has a register (the file of public parameters), every process reads it, and a site
+process also reads the scenario of its own buses. Without a register, every process reads the whole
+scenario and keeps only the part that its role needs.
 """
 
 from collections.abc import Mapping
@@ -24,14 +25,14 @@ from veilgrid.sealed.register_file import Registered, unfit
 
 @dataclass(frozen=True, slots=True)
 class Known:
-    """What one process knows of a sealed day.
+    """The inputs of one process for a sealed day.
 
     Attributes
     ----------
     sites, alone, costs_alone
-        Its own, by bus, what they would do alone and pay then; empty but for a process of sites.
+        The process's sites with their stand-alone plans and costs, by bus; empty for other roles.
     hours
-        Length of an interval; only a process of sites knows it.
+        The length of an interval; only a site process knows it.
     """
 
     registered: Registered
@@ -42,51 +43,53 @@ class Known:
 
     @property
     def day(self) -> str:
-        """Name of the day."""
+        """The name of the day."""
         return self.registered.day
 
     @property
     def public(self) -> PublicDay:
-        """What everybody knows."""
+        """The public parameters."""
         return self.registered.public
 
     @property
     def buses(self) -> tuple[str, ...]:
-        """Names of all buses."""
+        """The names of all buses."""
         return self.registered.buses
 
 
 def known_of(settings: Settings) -> Known:
-    """Read what this process may know.
+    """Read the inputs that this process may see.
 
     Raises
     ------
     InputError
-        All that is wrong with the scenario, or how it does not fit the register.
+        The scenario is invalid or does not match the register.
     SetupError
-        The register cannot be read or is another one than everybody's.
+        The register cannot be read or differs from the one that ``deployment.toml`` names.
     """
     if not settings.deployment.register:
         scenario = open_scenario(settings.scenario)
         day = with_past(settings, scenario.day(), scenario.network.base_mva)
-        return _known(settings, Registered.of(scenario), day)
+        return _select_inputs(settings, Registered.of(scenario), day)
     path = str(settings.register_path)
     registered = _at_clock_times(settings, Registered.read(settings.register_octets(), path))
     if settings.me.role != "site":
         return Known(registered, {}, {}, {})
     if not settings.file.data:
-        problem = "is not there: the folder with the devices and loads of its own sites"
+        problem = (
+            "is missing; it names the folder with the devices and loads of the process's sites"
+        )
         raise ConfigError([Finding(f"{settings.path}, key data", problem, "see docs/deploy.md 4")])
     folder = settings.data_folder
     scenario = open_member_data(folder)
     day = scenario.day()
     findings = [
-        Finding(str(folder), problem, "the register is everybody's: only own numbers may differ")
+        Finding(str(folder), problem, "only your numbers may differ from the shared register")
         for problem in unfit(scenario, day, settings.me.buses, registered)
     ]
     if findings:
         raise InputError(findings)
-    return _known(settings, registered, with_past(settings, day, registered.base_mva))
+    return _select_inputs(settings, registered, with_past(settings, day, registered.base_mva))
 
 
 def _at_clock_times(settings: Settings, registered: Registered) -> Registered:
@@ -102,19 +105,19 @@ def _at_clock_times(settings: Settings, registered: Registered) -> Registered:
     return replace(registered, public=replace(registered.public, register=register))
 
 
-def _known(settings: Settings, registered: Registered, day: Day) -> Known:
+def _select_inputs(settings: Settings, registered: Registered, day: Day) -> Known:
     if settings.me.role != "site":
         return Known(registered, {}, {}, {})
-    own = [bus for bus, name in enumerate(registered.buses) if name in settings.me.buses]
+    buses = [bus for bus, name in enumerate(registered.buses) if name in settings.me.buses]
     sites = list(day.sites)
-    for bus in own:
+    for bus in buses:
         sites[bus] = with_own_choices(day, sites[bus])
-    chosen = replace(day, sites=tuple(sites))
-    plans = plans_alone(chosen)
+    decided_day = replace(day, sites=tuple(sites))
+    plans = plans_alone(decided_day)
     return Known(
         registered,
-        {bus: sites[bus] for bus in own},
-        {bus: plans[bus] for bus in own},
-        {bus: cost_alone(chosen, bus, plans[bus]) for bus in own},
+        {bus: sites[bus] for bus in buses},
+        {bus: plans[bus] for bus in buses},
+        {bus: cost_alone(decided_day, bus, plans[bus]) for bus in buses},
         day.horizon.hours,
     )

@@ -1,29 +1,33 @@
-"""What the processes of a sealed day do: parties compute on shares, sites keep their data."""
+"""The work of each role of a sealed day in a deployment folder [deploy 3].
+
+Parties, sites and the settlement agent come from the factories that a local run uses. This module
+supplies their arguments from the folder's files, and adds the ledger and attestation if configured.
+"""
 
 import time
 from collections.abc import Sequence
-from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
 from nacl.signing import SigningKey, VerifyKey
 
-from veilgrid.coordination.public.float_bytes import doubles_in
+from veilgrid.coordination.public.float_bytes import doubles_in, octets_of
+from veilgrid.coordination.public.serialise import pack_public, pack_site
 from veilgrid.deploy.attestation import PolicyAssessor, quote_by
 from veilgrid.deploy.attested_roles import attested
 from veilgrid.deploy.node.last_triple import read_spare, write_spare
 from veilgrid.deploy.node.role import (
     SEALED_ROLES,
     Work,
-    check,
+    check_membership,
     day_of,
     groups_of,
+    ledger_agreement,
     names_of,
-    ordered,
     planned,
     provider_of,
     session_of,
+    with_ordering_engine,
 )
-from veilgrid.deploy.node.role import agreement_in as ledger_agreement_in
 from veilgrid.deploy.node.sealed_inputs import Known, known_of
 from veilgrid.deploy.node.serve import Part
 from veilgrid.deploy.settings import Settings, parties_needed
@@ -31,10 +35,8 @@ from veilgrid.ledger.day.client import LedgerAgreement
 from veilgrid.ledger.day.messages import ClientRecord
 from veilgrid.ledger.day.replica import DayReplica
 from veilgrid.machine import Machine, NodeId
-from veilgrid.sealed import messages
+from veilgrid.sealed import assembly, messages
 from veilgrid.sealed.attestation import Admitting, asked_of
-from veilgrid.sealed.iteration.program import Tolerances
-from veilgrid.sealed.keys import SiteKeys
 from veilgrid.sealed.ledger.messages import (
     KEPT,
     LEDGER_JOURNAL,
@@ -51,10 +53,8 @@ from veilgrid.sealed.ledger.roles import (
     TellingParty,
 )
 from veilgrid.sealed.messages import Agreement, Collected, DayEnded
-from veilgrid.sealed.party.factory import party_class
 from veilgrid.sealed.party.four_parties import EliminationParty
 from veilgrid.sealed.party.task_runner import TaskRunner
-from veilgrid.sealed.schedule import TaskSchedule
 from veilgrid.sealed.site.journal_records import SiteOutcome, SiteRecord
 from veilgrid.sealed.site.settlement_agent import AgentRecord, SettlementAgent, balanced
 from veilgrid.sealed.site.site import SiteGroup
@@ -63,25 +63,25 @@ from veilgrid.signature import Signer
 
 
 def box_key_of(signer: Signer) -> Secret[bytes]:
-    """Return the decryption key that goes with a signature key (libsodium's conversion)."""
+    """Return the decryption key that is derived from a signing key by libsodium's conversion."""
     key = SigningKey(signer.seed.reveal_to("own decryption key"))
     return Secret(bytes(key.to_curve25519_private_key()))
 
 
 def box_of(verify_key: bytes) -> bytes:
-    """Return the public encryption key that goes with a public signature key."""
+    """Return the public encryption key that is derived from a public signing key."""
     return bytes(VerifyKey(verify_key).to_curve25519_public_key())
 
 
-def agreement_in(settings: Settings, known: Known) -> Agreement:
-    """Return who takes part in a sealed day; the same from every process's files."""
-    keys = {one.node: bytes.fromhex(one.verify_key) for one in settings.deployment.process}
+def _sealed_agreement(settings: Settings, inputs: Known) -> Agreement:
+    """Return the membership of a sealed day, which is the same in every process's files."""
+    keys = {entry.node: bytes.fromhex(entry.verify_key) for entry in settings.deployment.process}
     groups, parties = groups_of(settings), names_of(settings, "party")
-    homes = {bus: groups[name] for bus, name in enumerate(known.buses)}
+    homes = {bus: groups[name] for bus, name in enumerate(inputs.buses)}
     degree = settings.deployment.degree
     agent = next(iter(names_of(settings, "operator")), None)
     return Agreement(
-        session_of(settings, known.day),
+        session_of(settings, inputs.day),
         tuple(NodeId(name) for name in parties),
         (len(parties) - 1) // 2 if degree is None else degree,
         tuple(box_of(keys[name]) for name in parties),
@@ -92,32 +92,32 @@ def agreement_in(settings: Settings, known: Known) -> Agreement:
     )
 
 
-def sealed(settings: Settings) -> Work:
-    """Return what a process does on a sealed day, by its role."""
-    known = known_of(settings)
-    check(settings, known.buses, SEALED_ROLES, is_flexible=bool(known.public.flexible))
-    agreement, ledger = agreement_in(settings, known), _ledger_in(settings, known)
+def sealed_work(settings: Settings) -> Work:
+    """Return the work of this process on a sealed day."""
+    inputs = known_of(settings)
+    check_membership(settings, inputs.buses, SEALED_ROLES, is_flexible=bool(inputs.public.flexible))
+    agreement, ledger = _sealed_agreement(settings, inputs), _optional_ledger(settings, inputs)
     if settings.me.role == "operator":
-        return _operator(settings, known, agreement, ledger)
+        return _operator_work(settings, inputs, agreement, ledger)
     if settings.me.role == "validator":
-        return _validator(settings, known, agreement)
+        return _validator_work(settings, inputs, agreement)
     is_site = settings.me.role == "site"
     ended: list[SiteOutcome] = []
 
     def build(records: Sequence[Any]) -> Machine:
-        machine = plain(records)
+        machine = build_unattested(records)
         if not settings.deployment.attested:
             return machine
         if is_site and ledger is not None:
-            machine = _evidenced(settings, machine, ledger)
-        return _admitting(settings, machine)
+            machine = _with_ledger_evidence(settings, machine, ledger)
+        return _with_peer_admission(settings, machine)
 
-    def plain(records: Sequence[Any]) -> Machine:
+    def build_unattested(records: Sequence[Any]) -> Machine:
         if not is_site:
-            party = _party(settings, agreement, known, records)
+            party = _build_party(settings, agreement, inputs, records)
             return party if ledger is None else TellingParty(party, ledger)
-        held = [record for record in records if not isinstance(record, ClientRecord)]
-        group = _sites(settings, agreement, known, held)
+        site_records = [record for record in records if not isinstance(record, ClientRecord)]
+        group = _build_sites(settings, agreement, inputs, site_records)
         if ledger is None:
             return group
         return RecordingSites(settings.node, group, ledger, settings.signer(), records)
@@ -132,9 +132,9 @@ def sealed(settings: Settings) -> Work:
         return isinstance(outcome, SiteOutcome | DayEnded)
 
     part = Part(
-        day=day_of(settings, known.day),
+        day=day_of(settings, inputs.day),
         messages=WIRE,
-        records=_records(is_site=is_site, is_recorded=ledger is not None),
+        records=_record_types(is_site=is_site, is_recorded=ledger is not None),
         build=build,
         peers=SEALED_ROLES,
         quorum=("party", parties_needed(settings.deployment)),
@@ -145,22 +145,22 @@ def sealed(settings: Settings) -> Work:
     )
 
     return Work(
-        part, plan=(lambda: _site_plans(known, ended[-1])) if is_site else list, buses=known.buses
+        part, plan=(lambda: _site_plans(inputs, ended[-1])) if is_site else list, buses=inputs.buses
     )
 
 
-def _site_plans(known: Known, outcome: SiteOutcome) -> list[dict[str, Any]]:
-    """Return each own site's plan, with its price in currency/MWh if it took part."""
-    base_mva, plans = known.registered.base_mva, []
-    for bus, site in known.sites.items():
+def _site_plans(inputs: Known, outcome: SiteOutcome) -> list[dict[str, Any]]:
+    """Return the plan of each local site, with its price in currency/MWh if it took part."""
+    base_mva, plans = inputs.registered.base_mva, []
+    for bus, site in inputs.sites.items():
         is_planned = bus in outcome.setpoints
         x = doubles_in(outcome.setpoints[bus]) if is_planned else site.uncontrolled
-        payment, alone = outcome.payments.get(bus), known.costs_alone[bus]
+        payment, alone = outcome.payments.get(bus), inputs.costs_alone[bus]
         plans.append(planned(site, x, base_mva, payment=payment, cost_alone=alone))
         is_excluded = str(bus) in outcome.public["excluded"]
         plans[-1]["fallback"] = is_excluded or outcome.public["status"] == "iteration_limit"
         if is_planned:
-            price = doubles_in(outcome.price_p[bus]) / (known.hours * base_mva)
+            price = doubles_in(outcome.price_p[bus]) / (inputs.hours * base_mva)
             plans[-1]["price"] = [round(float(value), 6) for value in price]
     return plans
 
@@ -169,145 +169,140 @@ def _is_stop(outcome: Any) -> bool:
     return isinstance(outcome, messages.Stopped)
 
 
-def _records(*, is_site: bool, is_recorded: bool) -> Any:
-    """Return the union that a journal holds."""
+def _record_types(*, is_site: bool, is_recorded: bool) -> Any:
+    """Return the union of the record types in the journal."""
     if not is_site:
         return messages.Record
     return RECORDED_SITE_RECORDS if is_recorded else SiteRecord
 
 
-def _ledger_in(settings: Settings, known: Known) -> LedgerAgreement | None:
-    """Return who keeps the ledger of a sealed day; None if the deployment has none."""
+def _optional_ledger(settings: Settings, inputs: Known) -> LedgerAgreement | None:
+    """Return the membership of a sealed day's ledger; None if the deployment has none."""
     if not names_of(settings, "validator"):
         return None
-    return ledger_agreement_in(settings, known.day, known.buses, known.public.flexible)
+    return ledger_agreement(settings, inputs.day, inputs.buses, inputs.public.flexible)
 
 
-def _evidenced(settings: Settings, machine: Machine, ledger: LedgerAgreement) -> Machine:
-    """Show the ledger's validators evidence and, of a validator, ask for it."""
+def _with_ledger_evidence(settings: Settings, machine: Machine, ledger: LedgerAgreement) -> Machine:
+    """Wrap a machine so that it presents evidence; a validator also verifies that of others."""
     return attested(machine, settings.node, ledger, provider_of(settings), settings.policy_path)
 
 
-def _admitting(settings: Settings, machine: Machine) -> Machine:
-    """Have parties and sites hear only whom they admit by evidence."""
-    keys = {one.node: bytes.fromhex(one.verify_key) for one in settings.deployment.process}
-
-    def of(role: str) -> dict[NodeId, bytes]:
-        return {NodeId(name): keys[name] for name in names_of(settings, role)}
-
+def _with_peer_admission(settings: Settings, machine: Machine) -> Machine:
+    """Wrap a party or site so that it accepts messages only from attested peers."""
+    peers = asked_of(settings.node, _verify_keys(settings, "party"), _verify_keys(settings, "site"))
     return Admitting(
         machine,
         settings.node,
-        asked_of(settings.node, of("party"), of("site")),
+        peers,
         quote=quote_by(provider_of(settings), time.time),
         assessor=PolicyAssessor(settings.policy_path, SystemRandomness(), time.time),
-        patience_ns=round(settings.deployment.patience_s * 1e9),
+        patience_ns=_timeout_ns(settings),
     )
 
 
-def _party(
-    settings: Settings, agreement: Agreement, known: Known, records: Sequence[Any]
-) -> TaskRunner:
-    from veilgrid.mpc.session.workload import warm_up
+def _verify_keys(settings: Settings, role: str) -> dict[NodeId, bytes]:
+    entries = [entry for entry in settings.deployment.process if entry.role == role]
+    return {NodeId(entry.node): bytes.fromhex(entry.verify_key) for entry in entries}
 
-    warm_up()
-    signer, public = settings.signer(), known.public
-    party = party_class(agreement)(
-        settings.node,
-        agreement,
-        TaskSchedule.of(public),
-        public.shapes,
-        Tolerances.of(public),
-        box_key=box_key_of(signer),
-        signer=signer,
-        verify_keys={
-            NodeId(one.node): bytes.fromhex(one.verify_key)
-            for one in settings.deployment.process
-            if one.role == "party"
-        },
-        randomness=SystemRandomness(),
-        patience_ns=round(settings.deployment.patience_s * 1e9),
-        records=records,
+
+def _timeout_ns(settings: Settings) -> int:
+    return round(settings.deployment.patience_s * 1e9)
+
+
+def _build_party(
+    settings: Settings, agreement: Agreement, inputs: Known, records: Sequence[Any]
+) -> TaskRunner:
+    signer = settings.signer()
+    arguments = assembly.PartyArguments(
+        assembly.PackedAgreement.of(agreement),
+        pack_public(inputs.public),
+        box_key_of(signer).reveal_to(settings.node),
+        _timeout_ns(settings),
+    )
+    party_keys = _verify_keys(settings, "party")
+    party = assembly.build_party(
+        settings.node, arguments, records, SystemRandomness(), signer, party_keys
     )
     if isinstance(party, EliminationParty):
         party.last_spare = read_spare(settings)
     return party
 
 
-def _sites(
-    settings: Settings, agreement: Agreement, known: Known, records: Sequence[Any]
+def _build_sites(
+    settings: Settings, agreement: Agreement, inputs: Known, records: Sequence[Any]
 ) -> SiteGroup:
     signer = settings.signer()
-    keys = SiteKeys(signer, box_key_of(signer))
-    return SiteGroup(
-        settings.node,
-        agreement,
-        TaskSchedule.of(known.public),
-        known.sites,
-        known.alone,
-        keys=dict.fromkeys(known.sites, keys),
-        randomness=SystemRandomness(),
-        executor=ThreadPoolExecutor(2),
-        records=records,
+    arguments = assembly.SiteArguments(
+        assembly.PackedAgreement.of(agreement),
+        pack_public(inputs.public),
+        {bus: pack_site(site) for bus, site in inputs.sites.items()},
+        {bus: octets_of(plan) for bus, plan in inputs.alone.items()},
+        dict.fromkeys(inputs.sites, signer.seed.reveal_to(settings.node)),
+        dict.fromkeys(inputs.sites, box_key_of(signer).reveal_to(settings.node)),
+    )
+    return assembly.build_sites(settings.node, arguments, records, SystemRandomness(), signer, {})
+
+
+def _operator_work(
+    settings: Settings, inputs: Known, agreement: Agreement, ledger: LedgerAgreement | None
+) -> Work:
+    """Return the work of the operator, which receives all payments and proposes the record."""
+    signer, me = settings.signer(), settings.node
+    machines: list[PayingOperator | SettlementAgent] = []
+    arguments = assembly.AgentArguments(
+        assembly.PackedAgreement.of(agreement),
+        inputs.public.register.unit,
+        signer.seed.reveal_to(me),
     )
 
-
-def _operator(
-    settings: Settings, known: Known, agreement: Agreement, ledger: LedgerAgreement | None
-) -> Work:
-    """Return what the operator does: it hears all payments, and proposes what is recorded."""
-    unit = known.public.register.unit
-    signer, me, held = settings.signer(), settings.node, list[PayingOperator | SettlementAgent]()
-
     def build(records: Sequence[Any]) -> Machine:
-        own = [record for record in records if isinstance(record, AgentRecord)]
-        agent = SettlementAgent(
-            me, agreement, unit, signer=signer, randomness=SystemRandomness(), records=own
-        )
+        agent_records = [record for record in records if isinstance(record, AgentRecord)]
+        agent = assembly.build_agent(me, arguments, agent_records, SystemRandomness(), signer, {})
         machine: PayingOperator | SettlementAgent = agent
         if ledger is not None:
-            others = [record for record in records if not isinstance(record, AgentRecord)]
-            words = Words(ledger.day, agreement.parties, agreement.degree, others)
-            recorder = SealedOperator(me, ledger, words, signer, others)
-            machine = PayingOperator(agent, recorder, ledger, others)
-        held[:] = [machine]
+            ledger_records = [record for record in records if not isinstance(record, AgentRecord)]
+            reports = Words(ledger.day, agreement.parties, agreement.degree, ledger_records)
+            recorder = SealedOperator(me, ledger, reports, signer, ledger_records)
+            machine = PayingOperator(agent, recorder, ledger, ledger_records)
+        machines[:] = [machine]
         return machine
 
     def plan() -> list[dict[str, Any]]:
-        machine, substation = held[-1], known.public.register.limits.tree.root
+        machine, substation = machines[-1], inputs.public.register.limits.tree.root
         if isinstance(machine, PayingOperator):
             return machine.accounts(substation)
         payments = balanced(machine.collected.payments if machine.collected else {}, substation)
-        return [{"site": known.buses[bus], "payment": paid} for bus, paid in payments.items()]
+        return [{"site": inputs.buses[bus], "payment": paid} for bus, paid in payments.items()]
 
-    last = Collected if ledger is None else Recorded
+    final_type = Collected if ledger is None else Recorded
     quorum = ("party", parties_needed(settings.deployment))
     part = Part(
-        day=day_of(settings, known.day),
+        day=day_of(settings, inputs.day),
         messages=WIRE,
         records=AgentRecord if ledger is None else LEDGER_JOURNAL,
         build=build,
         peers=SEALED_ROLES,
         quorum=quorum if ledger is None else ("validator", ledger.genesis.quorum),
         needed=frozenset(),
-        is_end=lambda outcome: isinstance(outcome, last),
+        is_end=lambda outcome: isinstance(outcome, final_type),
         is_stop=_is_stop,
-        is_over=lambda records: any(isinstance(one, last) for one in records),
+        is_over=lambda records: any(isinstance(record, final_type) for record in records),
     )
-    return Work(part, plan=plan, buses=known.buses)
+    return Work(part, plan=plan, buses=inputs.buses)
 
 
-def _validator(settings: Settings, known: Known, agreement: Agreement) -> Work:
-    """Return what a validator of a sealed day's ledger does."""
-    ledger = ledger_agreement_in(settings, known.day, known.buses, known.public.flexible)
+def _validator_work(settings: Settings, inputs: Known, agreement: Agreement) -> Work:
+    """Return the work of a validator of a sealed day's ledger."""
+    ledger = ledger_agreement(settings, inputs.day, inputs.buses, inputs.public.flexible)
     signer, me, exports = settings.signer(), settings.node, list[bytes]()
 
     def build(records: Sequence[Any]) -> Machine:
-        words = Words(ledger.day, agreement.parties, agreement.degree, records)
-        own = [record for record in records if not isinstance(record, KEPT)]
-        inner = DayReplica(me, ledger, signer, own, tells_all=False)
-        machine = SealedValidator(inner, ledger, words, records)
-        return _evidenced(settings, machine, ledger) if ledger.is_attested else machine
+        reports = Words(ledger.day, agreement.parties, agreement.degree, records)
+        replica_records = [record for record in records if not isinstance(record, KEPT)]
+        inner = DayReplica(me, ledger, signer, replica_records, tells_all=False)
+        machine = SealedValidator(inner, ledger, reports, records)
+        return _with_ledger_evidence(settings, machine, ledger) if ledger.is_attested else machine
 
     def is_end(outcome: Any) -> bool:
         if isinstance(outcome, Recorded) and outcome.export:
@@ -325,7 +320,7 @@ def _validator(settings: Settings, known: Known, agreement: Agreement) -> Work:
         is_end=is_end,
         is_stop=_is_stop,
     )
-    part = ordered(part, settings, ledger)
+    part = with_ordering_engine(part, settings, ledger)
     return Work(
-        part, files=lambda: {"ledger.json": exports[-1]} if exports else {}, buses=known.buses
+        part, files=lambda: {"ledger.json": exports[-1]} if exports else {}, buses=inputs.buses
     )

@@ -1,4 +1,4 @@
-"""One process of a deployment on disk: its files, links, machine and its end [deploy 3]."""
+"""Run the state machine of one process, from opening its journal to shutdown [deploy 3]."""
 
 import asyncio
 import contextlib
@@ -24,47 +24,47 @@ from veilgrid.runtime.node import NodeProcess, alarm, spare_collections
 from veilgrid.runtime.transport import CLOCK_DIFFERENCE_S
 from veilgrid.sealed.attestation import Admitting
 
-_LOOK_S: Final = 0.1
+_POLL_S: Final = 0.1
 _WATCH_S: Final = 0.5
-_ASK_S: Final = 3.0
-"""A process whose day has ended asks its peers so long whether that is the day they plan."""
+_SAME_DAY_CHECK_S: Final = 3.0
+"""The time for which a process whose day has ended checks whether its peers plan another day."""
 _SILENT_S: Final = 8.0
-"""Four heartbeats: who is quiet so long is named."""
+"""A peer that is silent for this time, four heartbeats, is reported as missing."""
 _DAY_LENGTH_MAX: Final = 100
-_SHORTEN_S: Final = 3600.0
+_COMPACTION_INTERVAL_S: Final = 3600.0
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Part:
-    """What one process of a deployment does on one day.
+    """The protocol that one process of a deployment runs on one day.
 
     Attributes
     ----------
     day
-        Names its journal: each day has its own.
+        The name of the day, which also names its journal.
     messages, records
-        The unions that cross its links and that its journal holds.
+        The unions of its message types and of its journal's record types.
     build
-        Makes its machine from the journal's records.
+        Builds the state machine from the journal's records.
     peers
-        Roles of the processes that it talks to.
+        The roles of the processes that it connects to.
     quorum
-        Roles and how many processes of them must be there; with fewer nothing can come of the day.
+        A role, and the number of its processes without which the day cannot have a result.
     needed
-        Roles of which everybody must be there at first.
+        The roles of which all processes must be connected at the first start.
     is_end
-        Whether an outcome is how the day ended for this process.
+        Returns whether an outcome is this process's result of the day.
     is_stop
-        Whether an outcome is that it ended without a result.
+        Returns whether an outcome reports that the day ended without a result.
     is_over
-        Whether records say that it has ended, so that there is nobody to wait for.
+        Returns whether the records show that the day has ended, so that no peer is awaited.
     kept
-        Which records are still needed when a process starts: the journal is shortened to them, then
-        and every hour. None: it never is, for the day ends.
+        Returns the records that are still needed. The journal is compacted to them at the start and
+        every hour. None for a day that ends, whose journal needs no compaction.
     beside
-        Runs beside its machine, to which it may post events; what it raises ends the process.
+        A background task that may post events to the machine. Its exceptions end the process.
     what, state
-        What the process does, in its log and in its health.
+        The name of the activity in the log, and the state that ``/health`` shows during it.
     """
 
     day: str
@@ -85,28 +85,28 @@ class Part:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Manners:
-    """How a process waits, what it tells, and how long it stays.
+    """The timeouts of a process, and the receivers of its messages, outcomes and status.
 
     Attributes
     ----------
     wait_s
-        For its peers.
+        The time to wait for the peers.
     linger_s
-        It serves its peers so long after the day has ended: they hear from it how.
+        The time for which it keeps serving after the day has ended, so that peers learn the result.
     stays
-        Whether it serves them until it is stopped, if the day had a result.
+        If True and the day has a result, it keeps serving until it is stopped.
     until_s : seconds since 1970
-        When the next day begins: whatever runs ends then.
+        The start of the next day, at which this one is ended in any case.
     grace_s
-        How long it waits for the remaining peers once those that the day needs are connected.
+        The time to wait for the remaining peers once those that the day needs are connected.
     left_out
         Processes that do not take part in this day.
     tell
-        Called with a line for its owner, and whether it is a warning.
+        Called with a log message, and whether it is a warning.
     on_outcome
         Called with each outcome.
     board
-        Where operators read how it is.
+        The status that monitoring reads.
     is_stopped
         Returns whether a stop signal has arrived while the day was being prepared.
     """
@@ -125,7 +125,7 @@ class Manners:
 
 @dataclass(slots=True)
 class _Progress:
-    """How far a process is with its day."""
+    """The progress of a process through its day."""
 
     machine: Machine | None = None
     is_ended: bool = False
@@ -140,8 +140,8 @@ def journal_path(settings: Settings, day: str) -> Path:
     return settings.journal_path.parent / f"{slug}.journal"
 
 
-async def serve(settings: Settings, part: Part, manners: Manners) -> tuple[bool, bool]:
-    """Run one process until it is stopped or has done its part.
+async def serve(settings: Settings, part: Part, options: Manners) -> tuple[bool, bool]:
+    """Run one process until it is stopped or has finished its part.
 
     Returns
     -------
@@ -153,76 +153,80 @@ async def serve(settings: Settings, part: Part, manners: Manners) -> tuple[bool,
     SetupError
         A key cannot be read, the port is taken, or the journal is in use.
     TransportError
-        Too few peers could be reached in time, or they plan another day than this process.
+        Too few peers could be reached in time, or they plan a different day.
     RunAborted
-        So many have no good evidence that nothing can come of the day.
+        Too few parties have valid attestation evidence for the day to have a result.
     """
-    progress, made = _Progress(), list[Machine]()
+    progress, machines = _Progress(), list[Machine]()
 
-    def decided(outcome: Any) -> None:
+    def on_outcome(outcome: Any) -> None:
         is_end, is_stop = part.is_end(outcome), part.is_stop(outcome)
         if progress.is_ended and (is_end or is_stop):
-            return  # Said before, from the journal.
-        manners.on_outcome(outcome)
+            return  # The end has already been reported from the journal.
+        options.on_outcome(outcome)
         if is_end or is_stop:
             progress.is_ended = True
-            stays = manners.stays and not is_stop
-            progress.leave_s = manners.until_s if stays else time.time() + manners.linger_s
-            manners.board.ended(is_planned=is_end)
+            stays = options.stays and not is_stop
+            progress.leave_s = options.until_s if stays else time.time() + options.linger_s
+            options.board.ended(is_planned=is_end)
             progress.leaving.set()
 
-    journal, records = _journal(settings, part)
-    member = NodeProcess(
+    journal, records = _open_journal(settings, part)
+    node_process = NodeProcess(
         settings.node,
         codec=Codec(part.messages),
         credentials=settings.credentials,
         signer=settings.signer(),
-        build=lambda _: made[0],
-        on_decide=decided,
+        build=lambda _: machines[0],
+        on_decide=on_outcome,
         journal=journal,
         audit=AuditLog(settings.audit_path, alarm),
         run=_run_of(settings, part.day),
     )
-    manners.board.metrics = member.metrics
-    manners.board.update(day=part.day, state="waiting")
+    options.board.metrics = node_process.metrics
+    options.board.update(day=part.day, state="waiting")
     is_over = part.is_over(records)
     loop = asyncio.get_running_loop()
-    watch = loop.create_task(PeerWatch(settings, manners, member, progress).run())
+    watch = loop.create_task(PeerWatch(settings, options, node_process, progress).run())
     try:
-        with _signals(progress.stopped):
-            if manners.is_stopped():
+        with _stop_on_signals(progress.stopped):
+            if options.is_stopped():
                 return False, True
-            meeting = _meet(settings, part, manners, member, is_over=is_over)
-            if not await _before(progress.stopped, meeting):
+            connecting = _connect(settings, part, options, node_process, is_over=is_over)
+            if not await _unless_stopped(progress.stopped, connecting):
                 return False, True
-            # Kernels may compile for a minute: peers are to hear heartbeats meanwhile.
-            made.append(await loop.run_in_executor(None, part.build, records))
-            progress.machine = made[0]
-            member.build()
+            # Kernels may compile for a minute: a thread lets heartbeats continue meanwhile.
+            machines.append(await loop.run_in_executor(None, part.build, records))
+            progress.machine = machines[0]
+            node_process.build()
             if is_over:
-                decided(next(one for one in records if part.is_end(one)))
+                on_outcome(next(filter(part.is_end, records)))
             spare_collections()
-            verb = "goes on" if member.record_count else "begins"
-            manners.tell(f"{part.what} {verb}", False)
+            verb = "resumes" if node_process.record_count else "begins"
+            options.tell(f"{part.what} {verb}", False)
             if not progress.is_ended:
-                manners.board.update(state=part.state)
-            end = loop.create_task(_leave(member, progress))
-            run = loop.create_task(member.run(()))
-            beside = [loop.create_task(part.beside(member))] if part.beside else []
-            beside += [loop.create_task(_shorten(member, part.kept))] if part.kept else []
+                options.board.update(state=part.state)
+            end = loop.create_task(_stop_when_due(node_process, progress))
+            run = loop.create_task(node_process.run(()))
+            beside = [loop.create_task(part.beside(node_process))] if part.beside else []
+            beside += (
+                [loop.create_task(_compact_periodically(node_process, part.kept))]
+                if part.kept
+                else []
+            )
             try:
-                await _first(run, watch, *beside)
+                await _run_with(run, watch, *beside)
             finally:
                 end.cancel()
                 await asyncio.gather(end, return_exceptions=True)
     finally:
         watch.cancel()
         await asyncio.gather(watch, return_exceptions=True)
-        await member.close()
+        await node_process.close()
     return progress.is_ended, progress.stopped.is_set()
 
 
-def _journal(settings: Settings, part: Part) -> tuple[Journal, Sequence[Any]]:
+def _open_journal(settings: Settings, part: Part) -> tuple[Journal, Sequence[Any]]:
     """Open the journal of a day; return it and the records that are still needed."""
     settings.journal_path.parent.mkdir(parents=True, exist_ok=True, mode=0o700)
     path = journal_path(settings, part.day)
@@ -234,24 +238,26 @@ def _journal(settings: Settings, part: Part) -> tuple[Journal, Sequence[Any]]:
     return journal, records
 
 
-async def _shorten(member: NodeProcess, kept: Callable[[Sequence[Any]], Sequence[Any]]) -> None:
-    """Keep a journal short that would grow for as long as the process runs."""
+async def _compact_periodically(
+    node_process: NodeProcess, retain: Callable[[Sequence[Any]], Sequence[Any]]
+) -> None:
+    """Compact the journal of a long-running process every hour."""
     while True:
-        await asyncio.sleep(_SHORTEN_S)
-        member.compact(kept)
+        await asyncio.sleep(_COMPACTION_INTERVAL_S)
+        node_process.compact(retain)
 
 
 def _run_of(settings: Settings, day: str) -> Run:
-    """Return what peers compare; a hello has little room for names."""
+    """Return the identity of the run that peers compare, with a name short enough for a hello."""
     name = day.encode()[:_DAY_LENGTH_MAX].decode(errors="ignore")
     return Run(name, hashlib.sha256(day.encode() + settings.shared_digest()).digest()[:16])
 
 
 @contextlib.contextmanager
-def _signals(stopped: asyncio.Event) -> Iterator[None]:
-    """Let SIGTERM and Ctrl-C end the process in order, also while it waits for others."""
+def _stop_on_signals(stopped: asyncio.Event) -> Iterator[None]:
+    """Let SIGTERM and Ctrl-C shut the process down cleanly, also while it waits for peers."""
     loop, former = asyncio.get_running_loop(), {}
-    with contextlib.suppress(RuntimeError, ValueError):  # Outside the main thread nobody sends any.
+    with contextlib.suppress(RuntimeError, ValueError):  # Only the main thread receives signals.
         for number in (signal.SIGTERM, signal.SIGINT):
             before = signal.getsignal(number)
             loop.add_signal_handler(number, stopped.set)
@@ -264,8 +270,8 @@ def _signals(stopped: asyncio.Event) -> Iterator[None]:
             signal.signal(number, before)
 
 
-async def _before(stopped: asyncio.Event, work: Coroutine[Any, Any, None]) -> bool:
-    """Wait for ``work``; False if the process was stopped first."""
+async def _unless_stopped(stopped: asyncio.Event, work: Coroutine[Any, Any, None]) -> bool:
+    """Wait for ``work``; return False if the process was stopped first."""
     loop = asyncio.get_running_loop()
     task, stop = loop.create_task(work), loop.create_task(stopped.wait())
     try:
@@ -274,195 +280,203 @@ async def _before(stopped: asyncio.Event, work: Coroutine[Any, Any, None]) -> bo
             task.result()
         return task.done()
     finally:
-        for one in (task, stop):
-            one.cancel()
+        task.cancel()
+        stop.cancel()
         await asyncio.gather(task, stop, return_exceptions=True)
 
 
-async def _first(run: "asyncio.Task[None]", *others: "asyncio.Task[None]") -> None:
-    """Wait for the machine's end; what the others raise ends it, too."""
+async def _run_with(run: "asyncio.Task[None]", *others: "asyncio.Task[None]") -> None:
+    """Wait until the machine ends or one of the other tasks raises an exception."""
     try:
         await asyncio.wait({run, *others}, return_when=asyncio.FIRST_COMPLETED)
-        for one in others:
-            if one.done():
-                one.result()
+        for task in others:
+            if task.done():
+                task.result()
         await run
     finally:
-        for one in (run, *others):
-            one.cancel()
+        for task in (run, *others):
+            task.cancel()
         await asyncio.gather(run, *others, return_exceptions=True)
 
 
-async def _leave(member: NodeProcess, progress: _Progress) -> None:
-    """End the machine when it is told to, or so long after the day as it stays."""
-    if await _before(progress.stopped, _awaited(progress.leaving)):
+async def _stop_when_due(node_process: NodeProcess, progress: _Progress) -> None:
+    """Stop the machine on a signal, or when its time of serving after the day is over."""
+    if await _unless_stopped(progress.stopped, _wait_for(progress.leaving)):
         # The clock is read again and again, because it may be set or the host suspended.
         while (left_s := progress.leave_s - time.time()) > 0 and not progress.stopped.is_set():
             with contextlib.suppress(TimeoutError):
                 await asyncio.wait_for(progress.stopped.wait(), min(left_s, 1.0))
-    await member.stop()
+    await node_process.stop()
 
 
-async def _awaited(event: asyncio.Event) -> None:
+async def _wait_for(event: asyncio.Event) -> None:
     await event.wait()
 
 
-async def _meet(
-    settings: Settings, part: Part, manners: Manners, member: NodeProcess, *, is_over: bool
+async def _connect(
+    settings: Settings, part: Part, options: Manners, node_process: NodeProcess, *, is_over: bool
 ) -> None:
-    """Listen, and wait for the peers: all of them at first, for enough of them later."""
-    peers = tuple(one for one in settings.peers(part.peers) if one.node not in manners.left_out)
+    """Listen, and wait for all peers at the first start, or for a quorum after a restart."""
+    peers = tuple(peer for peer in settings.peers(part.peers) if peer.node not in options.left_out)
     if settings.me.port is not None:
-        port = member.listen(settings.listen_host, settings.me.port)
-        manners.tell(f"{settings.node} listens on {settings.listen_host} port {port}", False)
-    member.update_peers(peers)
+        port = node_process.listen(settings.listen_host, settings.me.port)
+        options.tell(f"{settings.node} listens on {settings.listen_host} port {port}", False)
+    node_process.update_peers(peers)
     if is_over:
-        await _same_day(part, member)
+        await _check_same_day(part, node_process)
         return
     role, count = part.quorum
-    able = {peer.node for peer in peers if peer.role == role}
+    candidates = {peer.node for peer in peers if peer.role == role}
     needed = max(count - (settings.me.role == role), 0)
-    is_resumed = member.record_count > 0
+    is_resumed = node_process.record_count > 0
 
     def has_quorum() -> bool:
-        return len(able - set(member.missing)) >= needed
+        return len(candidates - set(node_process.missing)) >= needed
 
-    must = {peer.node for peer in peers if peer.role in part.needed and not is_resumed}
+    required = {peer.node for peer in peers if peer.role in part.needed and not is_resumed}
     loop = asyncio.get_running_loop()
-    deadline, grace_end = loop.time() + manners.wait_s, math.inf
-    while missing := sorted(member.missing):
+    deadline, grace_end = loop.time() + options.wait_s, math.inf
+    while missing := sorted(node_process.missing):
         if is_resumed and has_quorum():
             return
-        is_ready = has_quorum() and not must & set(missing)
-        grace_end = min(grace_end, loop.time() + manners.grace_s) if is_ready else math.inf
+        is_ready = has_quorum() and not required & set(missing)
+        grace_end = min(grace_end, loop.time() + options.grace_s) if is_ready else math.inf
         if loop.time() >= min(deadline, grace_end):
             break
-        await asyncio.sleep(_LOOK_S)
+        await asyncio.sleep(_POLL_S)
     if not missing:
         return
-    if not has_quorum() or must & set(missing):
-        reasons = "; ".join(reasons_of(settings, member).values())
+    if not has_quorum() or required & set(missing):
+        reasons = "; ".join(_missing_reasons(settings, node_process).values())
         raise Unreachable(f"no connection to {', '.join(missing)}: {reasons}")
-    manners.tell(f"going on without {', '.join(missing)}", True)
+    options.tell(f"going on without {', '.join(missing)}", True)
 
 
-async def _same_day(part: Part, member: NodeProcess) -> None:
-    """Ask whether the day that has ended here is the one that the others plan.
+async def _check_same_day(part: Part, node_process: NodeProcess) -> None:
+    """Check that the day which has ended here is the one that the peers plan.
 
-    Who finds nobody has nobody to wait for: they have all gone home. Who is in another run stays
-    until all have heard so: to a peer that comes later it would only be a port that is shut.
+    If no peer can be reached, all have finished. A process in another run stays until every peer
+    has learnt that, because a peer that connects later would see only a closed port.
 
     Raises
     ------
     OtherRun
-        They plan another one, so this process has files of an earlier day.
+        The peers plan another day, so this process has the files of an earlier one.
     """
     loop = asyncio.get_running_loop()
-    deadline = loop.time() + _ASK_S
+    deadline = loop.time() + _SAME_DAY_CHECK_S
     others: list[OtherRun] = []
-    while loop.time() < deadline and len(others) < member.peer_count:
-        failures = member.failures
-        others = [one for one in failures.values() if isinstance(one, OtherRun)]
-        if not others and len(failures) < member.peer_count:
+    while loop.time() < deadline and len(others) < node_process.peer_count:
+        failures = node_process.failures
+        others = [failure for failure in failures.values() if isinstance(failure, OtherRun)]
+        if not others and len(failures) < node_process.peer_count:
             return
-        await asyncio.sleep(_LOOK_S)
+        await asyncio.sleep(_POLL_S)
     if others:
-        advice = "copy the present deployment.toml, and what goes with it, to this host"
+        advice = "copy the current deployment.toml and the files that it names to this host"
         raise OtherRun(f"{part.day!r} has ended here before, but {others[0]}; {advice}")
 
 
-def reasons_of(settings: Settings, member: NodeProcess) -> dict[str, str]:
-    """Return for each peer that is not there what is known of it."""
-    entries = {one.node: one for one in settings.deployment.process}
-    found = {}
-    for node, failure in sorted(member.failures.items()):
+def _missing_reasons(settings: Settings, node_process: NodeProcess) -> dict[str, str]:
+    """Return the reason why each missing peer is not connected."""
+    entries = {entry.node: entry for entry in settings.deployment.process}
+    reasons = {}
+    for node, failure in sorted(node_process.failures.items()):
         is_dialled = settings.me.port is not None and settings.node > node
-        calls = entries[node].port is None or is_dialled
-        unknown = f"{node} has not called" if calls else f"{node} is not reached yet"
+        connects_to_us = entries[node].port is None or is_dialled
+        unknown = (
+            f"{node} has not connected" if connects_to_us else f"{node} has not been reached yet"
+        )
         reason = unknown if failure is None else str(failure)
-        found[str(node)] = reason if node in reason else f"{node}: {reason}"
-    return found
+        reasons[str(node)] = reason if node in reason else f"{node}: {reason}"
+    return reasons
 
 
 class PeerWatch:
-    """Names peers that are lost, silent or in another run, and clocks that differ.
+    """A monitor that reports lost or silent peers, peers in another run, and clock offsets.
 
-    Everybody who waits does so, so that a fault is seen on each host within seconds.
+    Every process runs one, so that a fault is visible on each host within seconds.
     """
 
     def __init__(
-        self, settings: Settings, manners: Manners, member: NodeProcess, progress: _Progress
+        self, settings: Settings, options: Manners, node_process: NodeProcess, progress: _Progress
     ) -> None:
-        self._settings, self._manners = settings, manners
-        self._member, self._progress = member, progress
-        self._told: dict[str, str] = {}
-        self._clocks: set[str] = set()
+        self._settings, self._options = settings, options
+        self._node_process, self._progress = node_process, progress
+        self._reported_missing: dict[str, str] = {}
+        self._reported_clocks: set[str] = set()
         self._refused: set[str] = set()
-        self._expires_s = manners.board.status.certificate_expires_s
+        self._expires_s = options.board.status.certificate_expires_s
 
     async def run(self) -> None:
-        """Look twice a second until cancelled."""
+        """Check the peers twice a second until cancelled."""
         loop = asyncio.get_running_loop()
         await asyncio.sleep(_WATCH_S)
         while True:
             before = loop.time()
             await asyncio.sleep(_WATCH_S)
             if loop.time() - before > 2 * _WATCH_S + 1:
-                continue  # This process was busy itself: nobody else has been silent.
-            self._look()
+                continue  # This process was busy itself, so it could not receive heartbeats.
+            self._check()
 
-    def _look(self) -> None:
-        board, tell = self._manners.board, self._manners.tell
-        clocks = {str(node): ahead for node, ahead in self._member.clocks_ahead_s.items()}
+    def _check(self) -> None:
+        board, tell = self._options.board, self._options.tell
+        clocks = {str(node): ahead for node, ahead in self._node_process.clocks_ahead_s.items()}
         board.update(clocks_ahead_s=clocks)
         for node, ahead in clocks.items():
-            if abs(ahead) >= CLOCK_DIFFERENCE_S and node not in self._clocks:
-                self._clocks.add(node)
+            if abs(ahead) >= CLOCK_DIFFERENCE_S and node not in self._reported_clocks:
+                self._reported_clocks.add(node)
                 where = "ahead of" if ahead > 0 else "behind"
                 tell(f"the clock of {node} is {abs(ahead):.0f} s {where} this host's", True)
         if board.status.certificate_expires_s != self._expires_s:
             self._expires_s = board.status.certificate_expires_s
-            self._member.rotate()
-        self._look_at_evidence()
+            self._node_process.rotate()
+        self._check_evidence()
         if self._progress.is_ended:
             board.update(missing={})
             return
-        if time.time() >= self._manners.until_s:
-            raise RunAborted("the next day begins", ", ".join(self._told) or None)
-        missing = reasons_of(self._settings, self._member)
-        for node, seconds in self._member.silences_s.items():
+        if time.time() >= self._options.until_s:
+            raise RunAborted("the next day begins", ", ".join(self._reported_missing) or None)
+        missing = _missing_reasons(self._settings, self._node_process)
+        for node, seconds in self._node_process.silences_s.items():
             if seconds > _SILENT_S:
                 missing[str(node)] = f"{node} has been silent for {seconds:.0f} s"
         board.update(missing=missing)
         fresh = {
             node: reason
             for node, reason in missing.items()
-            if node not in self._told or _kind(reason) != _kind(self._told[node])
+            if node not in self._reported_missing
+            or _without_numbers(reason) != _without_numbers(self._reported_missing[node])
         }
         if fresh:
             tell(f"waiting: {'; '.join(fresh.values())}", True)
-        back = [node for node in self._told if node not in missing]
-        if back:
-            tell(f"{', '.join(back)} {'is' if len(back) == 1 else 'are'} there", False)
-        self._told = missing
+        reconnected = [node for node in self._reported_missing if node not in missing]
+        if reconnected:
+            tell(
+                f"{', '.join(reconnected)} {'is' if len(reconnected) == 1 else 'are'} connected",
+                False,
+            )
+        self._reported_missing = missing
 
-    def _look_at_evidence(self) -> None:
-        """Name whose evidence is refused; end if nobody is left who could tell the result."""
+    def _check_evidence(self) -> None:
+        """Report rejected evidence, and abort if too few parties remain to confirm a result."""
         machine = self._progress.machine
         if not isinstance(machine, Admitting) or self._progress.is_ended:
             return
         for node in machine.refused.keys() - self._refused:
-            self._manners.tell(f"evidence of {node} is refused: {machine.refused[node]}", True)
+            self._options.tell(f"evidence of {node} is rejected: {machine.refused[node]}", True)
         self._refused = set(map(str, machine.refused))
-        parties = [one.node for one in self._settings.deployment.process if one.role == "party"]
+        parties = [
+            entry.node for entry in self._settings.deployment.process if entry.role == "party"
+        ]
         degree = self._settings.deployment.degree
         degree = (len(parties) - 1) // 2 if degree is None else degree
-        believed = [node for node in parties if node not in self._refused]
-        if len(believed) <= degree:
+        admitted = [node for node in parties if node not in self._refused]
+        if len(admitted) <= degree:
             names = ", ".join(sorted(self._refused & set(parties)))
-            raise RunAborted("too few parties have shown good evidence", names)
+            raise RunAborted("too few parties have presented valid evidence", names)
 
 
-def _kind(reason: str) -> str:
-    """Return a reason without its numbers: seconds that go by are no news."""
+def _without_numbers(reason: str) -> str:
+    """Remove the numbers from a reason, so that a growing duration is not reported again."""
     return re.sub(r"\d+", "", reason)

@@ -1,13 +1,12 @@
-"""All processes of a deployment whose keys are on this host, started and kept running."""
+"""Run all processes of a deployment folder whose keys are on this host [deploy 3]."""
 
+import math
 import signal
-import subprocess
-import sys
 import time
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
-from typing import Any, Final
+from typing import Final
 
 from veilgrid.deploy.maintenance import try_renewal
 from veilgrid.deploy.preflight import check_files
@@ -18,110 +17,87 @@ from veilgrid.deploy.settings import (
     read_deployment,
     read_settings,
 )
-from veilgrid.errors import Finding, InputError, SetupError, TransportError
+from veilgrid.errors import Finding, InputError, SetupError
+from veilgrid.runtime.supervisor.lifecycle import Launched, Supervisor, spawn_python
 
-_AGAIN_S: Final = 5.0
-_LOOK_S: Final = 0.2
-_END_S: Final = 20.0
-_PASSING: Final = frozenset({SetupError.exit_code, TransportError.exit_code})
-"""Exit codes after which a later start may do: a full disk, peers that are away."""
-
-
-@dataclass(slots=True)
-class _Child:
-    process: "subprocess.Popen[bytes]"
-    again_at: float = 0.0
+_SHUTDOWN_TIMEOUT_S: Final = 20.0
 
 
 def is_deployment(path: Path) -> bool:
-    """Return whether a folder is one that ``veilgrid init`` or ``veilgrid join`` has filled."""
+    """Return whether ``veilgrid init`` or ``veilgrid join`` has filled this folder."""
     return (path / DEPLOYMENT).is_file()
 
 
 def results_folder(folder: Path) -> Path:
-    """Return where processes of a folder write what comes out: plans, or a committee's figures."""
+    """Return the default folder for a deployment's plans, or for a committee's results."""
     plans, figures = folder / "plans", folder / "figures"
     is_committee = read_deployment(folder / DEPLOYMENT).scheme == COMMITTEE
     return figures if is_committee and not plans.exists() else plans
 
 
 def nodes_here(folder: Path) -> list[Path]:
-    """Return the files of the processes whose keys are here.
+    """Return the settings files of the processes whose keys are in this folder.
 
     Raises
     ------
     InputError
         There are none.
     """
-    files = node_files(folder)
-    found = []
-    for path in files:
+    local_files = []
+    for path in node_files(folder):
         settings = read_settings(path)
         if (settings.keys_folder / f"{settings.me.node}.seed").is_file():
-            found.append(path)
-    if not found:
-        advice = "`veilgrid join` takes a bundle in"
+            local_files.append(path)
+    if not local_files:
+        advice = "import a bundle with `veilgrid join`"
         raise InputError([Finding(str(folder), "holds the keys of no process", advice)])
-    return found
+    return local_files
 
 
-def run_host(folder: Path, options: Sequence[str], tell: Callable[[str], None]) -> int:
-    """Run the processes of this host until they have ended or are stopped.
+def run_host(folder: Path, options: Sequence[str], log: Callable[[str], None]) -> int:
+    """Supervise the processes of this host until all have ended, or until SIGTERM or SIGINT.
 
-    One that is killed, or ends because the disk is full or peers are away, is started again.
+    The restart rule applies without a limit. SIGHUP is forwarded to all processes.
 
     Parameters
     ----------
     folder
-        Of the deployment.
+        The deployment's folder.
     options
-        Of ``veilgrid node``; with ``--once`` or ``--rehearse`` nothing is started again that ended
-        in order.
-    tell
-        Called with a line when a process has ended.
+        The command-line options for each ``veilgrid node``.
+    log
+        Called with a message when a process has ended.
 
     Returns
     -------
     int
-        The highest exit code; 0 after a stop.
+        The highest exit code, or 0 after a signal to stop.
 
     Raises
     ------
     SetupError
-        All files that processes of this host lack; none has been started then.
+        Files are missing or invalid. The error lists all of them, and no process has been started.
     """
     files = nodes_here(folder)
-    _check(files)
-    stopped = [False]
-
-    def stop(*_: Any) -> None:
-        stopped[0] = True
-
-    children: dict[Path, _Child] = {}
-
-    def pass_on(number: int, _: Any) -> None:
-        for child in children.values():
-            if child.process.poll() is None:
-                child.process.send_signal(number)
-
-    signal.signal(signal.SIGTERM, stop)
-    signal.signal(signal.SIGINT, stop)
-    signal.signal(signal.SIGHUP, pass_on)
-    codes: dict[Path, int] = {}
+    _check_all_files(files)
+    signals: list[int] = []
+    for number in (signal.SIGTERM, signal.SIGINT, signal.SIGHUP):
+        signal.signal(number, lambda number, _: signals.append(number))
+    supervisor = Supervisor(restarts_max=None, on_exit=lambda ending: log(str(ending)))
     try:
         for path in files:
-            children[path] = _Child(_started(path, options))
-        while len(codes) < len(children) and not stopped[0]:
-            time.sleep(_LOOK_S)
-            for path, child in children.items():
-                if path not in codes:
-                    _look(path, child, codes, options, tell)
+            supervisor.start(path.stem, partial(_launch_node, path, options))
+        while supervisor.wait_until(lambda: bool(signals), math.inf):
+            if signals.pop(0) != signal.SIGHUP:
+                return 0
+            supervisor.send_signal(signal.SIGHUP)
+        return max(ending.code for path in files if (ending := supervisor.exit_of(path.stem)))
     finally:
-        _end([child.process for child in children.values()])
-    return 0 if stopped[0] else max(codes.values())
+        supervisor.stop(lambda: supervisor.send_signal(signal.SIGTERM), _SHUTDOWN_TIMEOUT_S)
+        supervisor.close()
 
 
-def _check(files: Sequence[Path]) -> None:
+def _check_all_files(files: Sequence[Path]) -> None:
     problems = []
     for path in files:
         try:
@@ -134,43 +110,6 @@ def _check(files: Sequence[Path]) -> None:
         raise SetupError("\n".join(problems))
 
 
-def _look(
-    path: Path,
-    child: _Child,
-    codes: dict[Path, int],
-    options: Sequence[str],
-    tell: Callable[[str], None],
-) -> None:
-    code = child.process.poll()
-    if code is None:
-        return
-    if code >= 0 and code not in _PASSING:
-        codes[path] = code
-        tell(f"{path.stem} has ended with exit code {code}")
-    elif not child.again_at:
-        why = f"was ended by signal {-code}" if code < 0 else f"has ended with exit code {code}"
-        tell(f"{path.stem} {why}; it is started again in {_AGAIN_S:g} s")
-        child.again_at = time.monotonic() + _AGAIN_S
-    elif time.monotonic() >= child.again_at:
-        child.process, child.again_at = _started(path, options), 0.0
-
-
-def _started(path: Path, options: Sequence[str]) -> "subprocess.Popen[bytes]":
-    command = [sys.executable, "-m", "veilgrid", "node", str(path), *options]
-    return subprocess.Popen(  # noqa: S603 - our own interpreter, our own module
-        command, stdin=subprocess.DEVNULL, start_new_session=True
-    )
-
-
-def _end(processes: Sequence["subprocess.Popen[bytes]"]) -> None:
-    """End what still runs, each by its own id."""
-    for process in processes:
-        if process.poll() is None:
-            process.terminate()
-    deadline = time.monotonic() + _END_S
-    for process in processes:
-        try:
-            process.wait(max(deadline - time.monotonic(), 0.1))
-        except subprocess.TimeoutExpired:
-            process.kill()
-            process.wait()
+def _launch_node(path: Path, options: Sequence[str]) -> Launched:
+    arguments = ["-m", "veilgrid", "node", str(path), *options]
+    return Launched(spawn_python(arguments, start_new_session=True))

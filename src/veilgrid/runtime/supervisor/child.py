@@ -45,13 +45,13 @@ from veilgrid.runtime.supervisor.control import (
     Stop,
     ToProcess,
     build_machine,
-    framed,
+    frame,
     load_name,
 )
 from veilgrid.runtime.transport import Peer
 from veilgrid.secret import Secret, SystemRandomness
 
-Hear = Callable[[], Awaitable[ToProcess]]
+Receive = Callable[[], Awaitable[ToProcess]]
 
 
 def main() -> None:
@@ -62,7 +62,7 @@ def main() -> None:
 def serve(control: socket.socket) -> int:
     """Run until the supervisor sends a stop command, and return the exit code."""
     logging.basicConfig(level=logging.WARNING, format="%(name)s: %(message)s")
-    signal.signal(signal.SIGINT, signal.SIG_IGN)  # Ctrl-C is for the supervisor, who ends us.
+    signal.signal(signal.SIGINT, signal.SIG_IGN)  # The supervisor handles Ctrl-C.
     tune()
     return run_guarded(_serve(control))
 
@@ -71,34 +71,34 @@ async def _serve(control: socket.socket) -> int:
     reader, writer = await asyncio.open_connection(sock=control)
     decoder = msgspec.msgpack.Decoder(ToProcess)
 
-    is_left = False
+    is_orphaned = False
 
-    async def hear() -> ToProcess:
-        nonlocal is_left
+    async def receive() -> ToProcess:
+        nonlocal is_orphaned
         try:
             (length,) = LENGTH.unpack(await reader.readexactly(LENGTH.size))
             body = await reader.readexactly(length)
         except (asyncio.IncompleteReadError, ConnectionError):
-            is_left = True  # The supervisor is gone.
+            is_orphaned = True  # The supervisor is gone.
             return Stop()
         message: ToProcess = decoder.decode(body)
         return message
 
-    def tell(message: Any) -> None:
-        writer.write(framed(message))
+    def report(message: Any) -> None:
+        writer.write(frame(message))
 
-    begin = await hear()
+    begin = await receive()
     if not isinstance(begin, Begin):
         return 0
-    process = _Process(begin, tell)
+    process = _Process(begin, report)
     try:
-        tell(Listening(process.member.listen(begin.host, begin.port)))
-        return await until_fatal(process.run(hear))
+        report(Listening(process.node_process.listen(begin.host, begin.port)))
+        return await until_fatal(process.run(receive))
     finally:
-        await process.member.close()
-        if is_left and begin.is_temporary:
+        await process.node_process.close()
+        if is_orphaned and begin.is_temporary:
             _remove(Path(begin.folder), begin.node)
-        tell(process.finished())
+        report(process.finished())
         with contextlib.suppress(ConnectionError):  # The supervisor may be gone.
             await writer.drain()
         writer.close()
@@ -115,10 +115,10 @@ def _remove(folder: Path, node: str) -> None:
 class _Process:
     """Apply the supervisor's commands to the node."""
 
-    def __init__(self, begin: Begin, tell: Callable[[Any], None]) -> None:
+    def __init__(self, begin: Begin, report: Callable[[Any], None]) -> None:
         self._begin = begin
-        self._tell = tell
-        self._began = 0.0
+        self._report = report
+        self._started_s = 0.0
         self._codec = Codec(load_name(begin.messages))
         self._addresses: list[Address] = []
         self._encode = msgspec.msgpack.Encoder().encode
@@ -129,7 +129,7 @@ class _Process:
             key = Secret(begin.journal_key) if begin.journal_key else None
             journal = Journal.open(Path(begin.journal), records, key)
         folder = Path(begin.folder)
-        self.member = NodeProcess(
+        self.node_process = NodeProcess(
             NodeId(begin.node),
             codec=self._codec,
             credentials=Credentials(
@@ -139,40 +139,40 @@ class _Process:
             ),
             signer=load_signer(folder / f"{begin.node}.seed"),
             build=self._build,
-            on_decide=self._decided,
+            on_decide=self._on_outcome,
             journal=journal,
             audit=AuditLog(Path(begin.audit), alarm) if begin.audit else None,
             limits=LinkLimits(frame_length_max=begin.frame_length_max),
             compute_threads=begin.compute_threads,
         )
 
-    async def run(self, hear: Hear) -> int:
-        member = self.member
+    async def run(self, receive: Receive) -> int:
+        node_process = self.node_process
         while True:
-            match await hear():
+            match await receive():
                 case Directory() as directory:
-                    self._take(directory)
-                    if not member.is_built:
+                    self._update_peers(directory)
+                    if not node_process.is_built:
                         awaited = [NodeId(node) for node in directory.awaited]
-                        await member.connected(CONNECT_TIMEOUT_S, awaited)
-                        member.build()
+                        await node_process.connected(CONNECT_TIMEOUT_S, awaited)
+                        node_process.build()
                         spare_collections()
-                        self._tell(Ready())
-                case Go() if member.is_built:
+                        self._report(Ready())
+                case Go() if node_process.is_built:
                     break
                 case Stop():
                     return 0
-        self._began = time.perf_counter()
-        obeying = asyncio.get_running_loop().create_task(self._obey(hear))
+        self._started_s = time.perf_counter()
+        commands = asyncio.get_running_loop().create_task(self._follow_commands(receive))
         try:
-            await member.run()
+            await node_process.run()
         finally:
-            obeying.cancel()
+            commands.cancel()
         return 0
 
-    def _take(self, directory: Directory) -> None:
+    def _update_peers(self, directory: Directory) -> None:
         self._addresses = directory.addresses
-        self.member.update_peers(
+        self.node_process.update_peers(
             Peer(
                 node=NodeId(address.node),
                 role=address.role,
@@ -183,21 +183,21 @@ class _Process:
             for address in directory.addresses
         )
 
-    async def _obey(self, hear: Hear) -> None:
+    async def _follow_commands(self, receive: Receive) -> None:
         try:
             while True:
-                match await hear():
+                match await receive():
                     case Directory() as directory:
-                        self._take(directory)
+                        self._update_peers(directory)
                     case Rotate():
-                        self.member.rotate()
+                        self.node_process.rotate()
                     case Post(body):
-                        self.member.post(Received(SUPERVISOR, self._codec.decode(body)))
+                        self.node_process.post(Received(SUPERVISOR, self._codec.decode(body)))
                     case Stop():
-                        await self.member.stop()
+                        await self.node_process.stop()
                         return
         except VeilgridError as error:
-            self.member.fail(error)
+            self.node_process.fail(error)
 
     def _build(self, records: Sequence[Any]) -> Machine:
         begin = self._begin
@@ -213,11 +213,11 @@ class _Process:
             verify_keys=lambda: keys,
         )
 
-    def _decided(self, outcome: Any) -> None:
-        self._tell(Decided(self._encode(outcome), time.perf_counter() - self._began))
+    def _on_outcome(self, outcome: Any) -> None:
+        self._report(Decided(self._encode(outcome), time.perf_counter() - self._started_s))
 
     def finished(self) -> ProcessFinished:
-        metrics = self.member.metrics
+        metrics = self.node_process.metrics
         return ProcessFinished(
             metrics.octets_sent,
             metrics.octets_received,

@@ -12,15 +12,13 @@ import msgspec
 from veilgrid.errors import SetupError
 from veilgrid.machine import Machine, NodeId
 
-"""Name of the timer that fires once when a machine may begin, also after a restart."""
-
 CONNECT_TIMEOUT_S: Final = 60.0
 
 SUPERVISOR: Final = NodeId("supervisor")
-"""Sender of what :meth:`Deployment.post` hands to a machine."""
+"""The sender of the messages that :meth:`Deployment.post` delivers to a machine."""
 
 LENGTH: Final = struct.Struct(">I")
-_OFFERED: Final = "me, arguments, records, randomness, peers, signer, verify_keys"
+_PARAMETERS: Final = "me, arguments, records, randomness, peers, signer, verify_keys"
 
 
 class Begin(msgspec.Struct, frozen=True, tag=True):
@@ -55,7 +53,7 @@ class Directory(msgspec.Struct, frozen=True, tag=True):
 
 
 class Go(msgspec.Struct, frozen=True, tag=True):
-    timeout_s: float
+    pass
 
 
 class Post(msgspec.Struct, frozen=True, tag=True):
@@ -95,7 +93,8 @@ ToSupervisor = Listening | Ready | Decided | ProcessFinished
 encode: Final = msgspec.msgpack.Encoder().encode
 
 
-def framed(message: Any) -> bytes:
+def frame(message: Any) -> bytes:
+    """Encode a control message, preceded by its length."""
     body = encode(message)
     return LENGTH.pack(len(body)) + body
 
@@ -120,7 +119,7 @@ def load_name(name: str) -> Any:
     return getattr(module, attribute)
 
 
-def build_machine(factory: str, arguments: bytes, **offered: Callable[[], Any]) -> Machine:
+def build_machine(factory: str, arguments: bytes, **providers: Callable[[], Any]) -> Machine:
     """Call the factory with the keyword arguments that it declares.
 
     Parameters
@@ -129,8 +128,8 @@ def build_machine(factory: str, arguments: bytes, **offered: Callable[[], Any]) 
         ``package.module:function``.
     arguments
         msgpack; decoded into the annotation of the factory's parameter ``arguments``.
-    **offered
-        What may be asked for, made only if it is.
+    **providers
+        For each further parameter that a factory may declare, a function that makes its value.
     """
     function = load_name(factory)
     values: dict[str, Any] = {}
@@ -141,9 +140,9 @@ def build_machine(factory: str, arguments: bytes, **offered: Callable[[], Any]) 
                 values[name] = msgspec.msgpack.decode(arguments, type=hint)
             except msgspec.ValidationError:
                 raise SetupError(f"the arguments given to {factory} are not {hint}") from None
-        elif name in offered:
-            values[name] = offered[name]()
+        elif name in providers:
+            values[name] = providers[name]()
         else:
-            raise SetupError(f"{factory} asks for {name!r}, which is none of {_OFFERED}")
+            raise SetupError(f"{factory} asks for {name!r}, which is none of {_PARAMETERS}")
     machine: Machine = function(**values)
     return machine

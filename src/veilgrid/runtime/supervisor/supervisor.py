@@ -1,40 +1,32 @@
-"""Run a deployment on this host, as processes over TLS or within one process [runtime 7].
+"""A temporary deployment of state machines as processes on this host, over TLS [runtime 7].
 
     results = run_processes([
         ProcessSpec(node=NodeId("p1"), factory="package.module:build", messages="package.module:M"),
         ...
     ])
 
-A factory is a top-level function. It is called with those of these keyword arguments that it
-declares: ``me``, ``arguments`` (decoded into its annotated type), ``records`` (what its journal
-holds, oldest first), ``randomness``, ``peers`` (sorted NodeIds of all processes), ``signer`` and
-``verify_keys`` (NodeId to ed25519 key). Nothing is pickled.
+This module creates the keys, distributes the addresses and collects the outcomes. The processes are
+started, restarted and stopped by a :class:`~veilgrid.runtime.supervisor.lifecycle.Supervisor`.
 """
 
+import contextlib
 import os
-import selectors
 import shutil
-import signal
 import socket
-import subprocess
-import sys
 import tempfile
 import time
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
+from functools import partial
 from pathlib import Path
 from typing import IO, TYPE_CHECKING, Any, Final
 
 import msgspec
 
 from veilgrid.errors import RunAborted, Unreachable, invariant
-from veilgrid.machine import (
-    Machine,
-    NodeId,
-)
-from veilgrid.runtime.codec import Codec
-from veilgrid.runtime.in_memory import InMemory
+from veilgrid.machine import NodeId
 from veilgrid.runtime.posix import require_posix
+from veilgrid.runtime.supervisor import fork_server
 from veilgrid.runtime.supervisor.control import (
     LENGTH,
     Address,
@@ -50,131 +42,63 @@ from veilgrid.runtime.supervisor.control import (
     Stop,
     ToProcess,
     ToSupervisor,
-    build_machine,
     encode,
-    framed,
-    load_name,
+    frame,
 )
-from veilgrid.runtime.supervisor.fork_server import IS_POSSIBLE, template_for
+from veilgrid.runtime.supervisor.in_process import run_in_process, run_machines
+from veilgrid.runtime.supervisor.lifecycle import Launched, ProcessExit, Supervisor, spawn_python
+from veilgrid.runtime.supervisor.spec import ProcessResult, ProcessSpec
 from veilgrid.runtime.supervisor.wiring import Loopback, Wiring
-from veilgrid.secret import Secret, SystemRandomness
+from veilgrid.secret import Secret
 
 if TYPE_CHECKING:
     from veilgrid.pki import Authority
 
-_END_TIMEOUT_S: Final = 5.0
-_THREADS: Final = ("OPENBLAS_NUM_THREADS", "OMP_NUM_THREADS", "MKL_NUM_THREADS")
+__all__ = [
+    "Deployment",
+    "ProcessResult",
+    "ProcessSpec",
+    "run_in_process",
+    "run_machines",
+    "run_processes",
+]
+
+RESTARTS_MAX: Final = 2
+"""The number of restarts of each process. Somebody waits for the result, so there is a limit."""
+
 _STDERR_LENGTH_MAX: Final = 1 << 16
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class ProcessSpec:
-    """One process to run.
-
-    Attributes
-    ----------
-    factory
-        ``package.module:function``, see the module's text.
-    messages
-        ``package.module:name`` of the union of messages that its machine sends and receives.
-    arguments
-        Anything msgspec can encode.
-    records
-        ``package.module:name`` of the union of records; needed by a machine that persists.
-    journal
-        The journal file. None creates a temporary one, encrypted with a key that exists only in the
-        supervisor's memory.
-    journal_key : 32 bytes
-        Encrypts the journal at rest. Without it a journal that was named is readable on disk.
-    outcome_count
-        The number of outcomes after which the process counts as done. It keeps serving its peers.
-    compute_threads
-        See :class:`~veilgrid.runtime.driver.Driver`.
-    audit
-        File of the audit log; None keeps none.
-    """
-
-    node: NodeId
-    factory: str
-    messages: str
-    arguments: Any = None
-    role: str = "party"
-    records: str | None = None
-    journal: Path | None = None
-    journal_key: Secret[bytes] | None = None
-    outcome_count: int = 1
-    compute_threads: int = 1
-    audit: Path | None = None
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class ProcessResult:
-    """The outcomes and resource usage of one process.
-
-    Attributes
-    ----------
-    outcomes
-        Decoded into the type given as ``outcomes``, else into plain lists, maps and numbers.
-    exit_code
-        0, the code of an error, 70 for a bug, or minus the signal that ended it.
-    seconds
-        From the start of its machine to its last outcome.
-    octets_sent, octets_received
-        On its sockets: frames with headers, without TLS and TCP overhead.
-    peak_memory_octets
-        Largest resident size; of a process that was killed, at least the supervisor's own.
-    processor_seconds
-        User and system time of all its threads.
-    outcome_seconds
-        The time of each outcome since the machine's latest start. Empty for an in-process run.
-    """
-
-    node: NodeId
-    outcomes: list[Any]
-    exit_code: int
-    seconds: float = 0.0
-    octets_sent: int = 0
-    octets_received: int = 0
-    frames_sent: int = 0
-    peak_memory_octets: int = 0
-    processor_seconds: float = 0.0
-    stderr: str = ""
-    outcome_seconds: tuple[float, ...] = ()
-
-
-# -- the supervisor -----------------------------------------------------------------------------
-
-
 @dataclass(slots=True)
-class _Child:
+class _Member:
+    """The control connection of one process, and its reports over all restarts."""
+
     spec: ProcessSpec
-    pid: int
-    control: socket.socket
-    stderr_path: Path
-    received: bytearray = field(default_factory=bytearray)
+    control: socket.socket | None = None
+    unparsed: bytearray = field(default_factory=bytearray)
     port: int = 0
     is_ready: bool = False
-    is_ended: bool = False
-    exit_code: int = 0
     outcomes: list[bytes] = field(default_factory=list)
     outcome_seconds: list[float] = field(default_factory=list)
-    seconds: float = 0.0
     finished: ProcessFinished | None = None
-    processor_seconds: float = 0.0
-    peak_memory_octets: int = 0
+
+    def send(self, command: ToProcess) -> None:
+        if self.control is not None:
+            with contextlib.suppress(OSError):  # The supervisor notices that the process is gone.
+                self.control.sendall(frame(command))
 
 
 class Deployment:
-    """Start, monitor and stop a set of processes on loopback.
+    """A set of state machines, each in its own process.
 
     Use it as a context manager. Leaving it stops every process that it started, by pid.
 
     Parameters
     ----------
     folder
-        Where keys, journals and logs are; None makes a private one and deletes it at the end.
+        The folder for keys, journals and logs. With None, a private one is created and deleted.
     import_paths
-        Folders in which the processes also look for modules.
+        Further folders in which the processes look for modules.
     wiring
         The emulated network between the processes, or None for plain loopback.
     """
@@ -190,26 +114,19 @@ class Deployment:
         wiring: Wiring | None = None,
     ) -> None:
         require_posix("running participants as separate processes")
-        names = [spec.node for spec in specs]
-        invariant(len(set(names)) == len(names) > 0, "every process has its own name")
-        self._specs = {spec.node: spec for spec in specs}
+        self._members = {spec.node: _Member(spec) for spec in specs}
+        invariant(len(self._members) == len(specs) > 0, "every process has its own name")
         self._is_temporary = folder is None
         self.folder = folder or Path(tempfile.mkdtemp(prefix="veilgrid-"))
-        self._environment = dict(os.environ if environment is None else environment)
-        for name in _THREADS:  # Processes share this machine: threads that wait by spinning starve.
-            self._environment.setdefault(name, "1")
-        source = Path(__file__).resolve().parents[3]
-        former = self._environment.get("PYTHONPATH", "")
-        paths = [str(path) for path in (*import_paths, source)] + ([former] if former else [])
-        self._environment["PYTHONPATH"] = os.pathsep.join(paths)
+        self._environment = fork_server.child_environment(environment, import_paths)
         self._frame_length_max = frame_length_max
         self._wiring = wiring or Loopback()
-        self._children: dict[NodeId, _Child] = {}
         self._verify_keys: dict[NodeId, bytes] = {}
         self._authority: Authority | None = None
         self._journal_key = Secret(os.urandom(32))
-        self._selector = selectors.DefaultSelector()
-        self._to_supervisor = msgspec.msgpack.Decoder(ToSupervisor)
+        self._supervisor = Supervisor()
+        self._reports = msgspec.msgpack.Decoder(ToSupervisor)
+        self._is_started = False
 
     def __enter__(self) -> "Deployment":
         return self
@@ -218,7 +135,7 @@ class Deployment:
         self.close()
 
     def start(self, timeout_s: float = 120.0) -> None:
-        """Make keys, start every process, connect them and let the machines begin.
+        """Create keys, start every process, connect them and start their machines.
 
         Raises
         ------
@@ -229,153 +146,139 @@ class Deployment:
         """
         deadline = time.monotonic() + timeout_s
         self._make_keys()
-        for spec in self._specs.values():
-            self._spawn(spec)
-        everyone = list(self._children.values())
-        self._until(lambda: all(child.port for child in everyone), deadline, "start listening")
+        members = list(self._members.values())
+        for member in members:
+            self._supervisor.start(member.spec.node, partial(self._launch, member))
+        self._await(members, lambda member: member.port > 0, deadline, "start listening")
         self._send_addresses()
-        self._until(lambda: all(child.is_ready for child in everyone), deadline, "connect")
-        for child in everyone:
-            self._send_command(child, Go(timeout_s))
+        self._await(members, lambda member: member.is_ready, deadline, "connect")
+        self._is_started = True
+        for member in members:
+            member.send(Go())
+
+    def keep_running(self, on_exit: Callable[[ProcessExit], None]) -> None:
+        """Apply the restart rule from now on, and report each unrequested exit to ``on_exit``.
+
+        A restarted process resumes from its journal, and its earlier outcomes are kept.
+        """
+        self._supervisor.restarts_max, self._supervisor.on_exit = RESTARTS_MAX, on_exit
 
     def wait(self, timeout_s: float) -> bool:
-        """Wait until every living process has its outcomes; False if time ran out."""
+        """Wait until every process has its outcomes or has ended; return False on timeout."""
 
         def is_done() -> bool:
             return all(
-                child.is_ended or len(child.outcomes) >= child.spec.outcome_count
-                for child in self._children.values()
+                not self.is_running(node) or len(member.outcomes) >= member.spec.outcome_count
+                for node, member in self._members.items()
             )
 
-        return self._pump(is_done, time.monotonic() + timeout_s)
+        return self.wait_until(is_done, timeout_s)
 
     def wait_until(self, condition: Callable[[], bool], timeout_s: float) -> bool:
-        """Take reports until ``condition`` holds; False if time ran out."""
-        return self._pump(condition, time.monotonic() + timeout_s)
+        """Receive reports until ``condition`` holds; return False on timeout."""
+        return self._supervisor.wait_until(condition, timeout_s)
 
     def outcomes(self, node: NodeId, kind: Any = Any, first: int = 0) -> list[Any]:
         """Return the outcomes of ``node`` from index ``first`` on, decoded as ``kind``."""
-        decoder = msgspec.msgpack.Decoder(kind)
-        return [decoder.decode(body) for body in self._children[node].outcomes[first:]]
+        bodies = self._members[node].outcomes[first:]
+        return list(map(msgspec.msgpack.Decoder(kind).decode, bodies)) if bodies else []
 
-    def ended(self, node: NodeId) -> tuple[int, str]:
-        """Return the exit code of ``node``, which has ended, and the end of its stderr."""
-        child = self._children[node]
-        invariant(child.is_ended, "only a process that has ended has an exit code")
-        return child.exit_code, _tail(child.stderr_path)
+    def failure(self, node: NodeId) -> str:
+        """Describe how ``node`` ended, with the end of its standard error."""
+        stderr = self._stderr(node)
+        return f"process {self._exit_of(node)}" + (f": {stderr}" if stderr else "")
 
     def seconds(self, node: NodeId) -> float:
-        """Return how long after its machine's start ``node`` came to its last outcome."""
-        return self._children[node].seconds
+        """Return the time from the start of the machine of ``node`` to its last outcome."""
+        times = self._members[node].outcome_seconds
+        return times[-1] if times else 0.0
 
     def pid(self, node: NodeId) -> int:
         """Return the process id of ``node``."""
-        return self._children[node].pid
+        return self._supervisor.pid(node)
+
+    @property
+    def processes(self) -> list[dict[str, Any]]:
+        """The name, role and process id of each process."""
+        return [
+            {"node": str(node), "role": member.spec.role, "pid": self.pid(node)}
+            for node, member in self._members.items()
+        ]
 
     def is_alive(self, node: NodeId) -> bool:
-        """Return whether the process of ``node`` runs."""
-        self._pump(lambda: True, 0)
-        return not self._children[node].is_ended
+        """Receive pending reports, and return whether ``node`` still runs."""
+        self.wait_until(lambda: True, 0)
+        return self.is_running(node)
 
     def is_running(self, node: NodeId) -> bool:
-        """Return whether ``node`` ran when reports were last taken; for use in conditions."""
-        return not self._children[node].is_ended
+        """Return whether ``node`` runs or is about to restart, as of the last reports."""
+        return not self._supervisor.has_ended(node)
 
     def post(self, node: NodeId, message: Any) -> None:
-        """Hand ``message`` to the machine of ``node``, as if :data:`SUPERVISOR` had sent it."""
-        self._send_command(self._children[node], Post(encode(message)))
+        """Deliver ``message`` to the machine of ``node``, with :data:`SUPERVISOR` as its sender."""
+        self._members[node].send(Post(encode(message)))
 
     def rotate(self, node: NodeId) -> None:
         """Give ``node`` a new key and certificate while it runs."""
-        spec, verify_key = self._specs[node], self._verify_keys[node]
+        member, verify_key = self._members[node], self._verify_keys[node]
         invariant(self._authority is not None, "keys are made before they are rotated")
         self._authority.issue(  # type: ignore[union-attr]
-            self.folder, node, spec.role, verify_key=verify_key
+            self.folder, node, member.spec.role, verify_key=verify_key
         )
-        self._send_command(self._children[node], Rotate())
+        member.send(Rotate())
 
     def kill(self, node: NodeId) -> None:
-        """End the process of ``node`` at once, as a power cut would (SIGKILL)."""
-        child = self._children[node]
-        if not child.is_ended:
-            os.kill(child.pid, signal.SIGKILL)
-        self._pump(lambda: child.is_ended, time.monotonic() + 10)
+        """End the process of ``node`` with SIGKILL. Only :meth:`restart` starts it again."""
+        self._supervisor.kill(node)
 
     def restart(self, node: NodeId, timeout_s: float = 120.0) -> None:
-        """Start ``node`` again after it has ended; it goes on from its journal.
-
-        Outcomes of the earlier incarnation are kept in front.
-        """
-        former = self._children[node]
-        invariant(former.is_ended, "only a process that has ended is started again")
+        """Start ``node`` again after it has ended, and wait until it resumes from its journal."""
         deadline = time.monotonic() + timeout_s
-        self._spawn(former.spec)
-        child = self._children[node]
-        child.outcomes = former.outcomes
-        child.outcome_seconds = former.outcome_seconds
-        self._until(lambda: bool(child.port), deadline, "start listening again")
-        self._send_addresses()
-        self._until(lambda: child.is_ready, deadline, "connect again")
-        self._send_command(child, Go(timeout_s))
+        self._supervisor.restart(node)
+        running = [member for name, member in self._members.items() if self.is_running(name)]
+        self._await(running, lambda member: member.is_ready, deadline, "connect again")
 
     def stop(self, outcomes: Any = Any, timeout_s: float = 10.0) -> list[ProcessResult]:
         """Shut down all processes gracefully and return their results."""
-        for child in self._children.values():
-            if not child.is_ended:
-                self._send_command(child, Stop())
-        everyone = self._children.values()
-        self._pump(lambda: all(child.is_ended for child in everyone), time.monotonic() + timeout_s)
-        for child in everyone:
-            if not child.is_ended:
-                self.kill(child.spec.node)
-        return [self._result(child, outcomes) for child in everyone]
+        self._supervisor.stop(lambda: self._broadcast(Stop()), timeout_s)
+        return [self._result(node, outcomes) for node in self._members]
 
     def close(self) -> None:
         """Stop remaining processes and delete temporary files and keys, even if interrupted."""
         try:
-            self._end()
+            self._clean_up()
         except KeyboardInterrupt:
-            self._end()
+            self._clean_up()
             raise
 
-    def _end(self) -> None:
-        for child in self._children.values():
-            if not child.is_ended:
-                self.kill(child.spec.node)
-        self._selector.close()
+    def _clean_up(self) -> None:
+        self._supervisor.close()
         if self._is_temporary:
             shutil.rmtree(self.folder, ignore_errors=True)
-
-    # -- inside ----------------------------------------------------------------------------------
 
     def _make_keys(self) -> None:
         from veilgrid.pki import Authority
         from veilgrid.runtime.audit_log import fresh_signer, save_signer
 
         authority = self._authority = Authority.create()
-        for spec in self._specs.values():
+        self.folder.mkdir(parents=True, exist_ok=True, mode=0o700)
+        for node, member in self._members.items():
             signer = fresh_signer()
-            self.folder.mkdir(parents=True, exist_ok=True, mode=0o700)
-            save_signer(signer, self.folder / f"{spec.node}.seed")
-            self._verify_keys[spec.node] = signer.verify_key
-            authority.issue(self.folder, spec.node, spec.role, verify_key=signer.verify_key)
+            save_signer(signer, self.folder / f"{node}.seed")
+            self._verify_keys[node] = signer.verify_key
+            authority.issue(self.folder, node, member.spec.role, verify_key=signer.verify_key)
 
-    def _spawn(self, spec: ProcessSpec) -> None:
-        ours, child_end = socket.socketpair()
-        stderr_path = self.folder / f"{spec.node}.stderr"
-        with stderr_path.open("ab") as stderr:
-            pid = self._fork_child(spec, child_end, stderr) or self._exec_child(
-                spec, child_end, stderr
-            )
-        child_end.close()
-        former = self._children.get(spec.node)
-        child = _Child(spec, pid, ours, stderr_path)
-        self._children[spec.node] = child
-        self._selector.register(ours, selectors.EVENT_READ, child)
+    def _launch(self, member: _Member) -> Launched:
+        """Start the process of ``member``; after a restart it listens on the same port."""
+        spec = member.spec
+        control, child_end = socket.socketpair()
+        with child_end, (self.folder / f"{spec.node}.stderr").open("ab") as stderr:
+            pid = self._fork(spec, child_end, stderr) or self._exec(spec, child_end, stderr)
+        member.control, member.is_ready, member.finished = control, False, None
+        member.unparsed.clear()
         key = spec.journal_key or (None if spec.journal else self._journal_key)
         journal = spec.journal or self.folder / f"{spec.node}.journal"
-        self._send_command(
-            child,
+        member.send(
             Begin(
                 node=spec.node,
                 role=spec.role,
@@ -386,168 +289,127 @@ class Deployment:
                 journal=str(journal) if spec.records else "",
                 folder=str(self.folder),
                 host=self._wiring.host(spec.node),
-                port=former.port if former else 0,
+                port=member.port,
                 compute_threads=spec.compute_threads,
                 audit=str(spec.audit) if spec.audit else "",
                 journal_key=key.reveal_to(spec.node) if key else b"",
                 frame_length_max=self._frame_length_max,
                 is_temporary=self._is_temporary,
-            ),
+            )
         )
+        return Launched(pid, control, partial(self._receive, member))
 
-    def _fork_child(
-        self, spec: ProcessSpec, control: socket.socket, stderr: IO[bytes]
-    ) -> int | None:
-        """Start a process through the fork server and return its pid."""
-        if not IS_POSSIBLE or not isinstance(self._wiring, Loopback):
-            return None  # Or it would not be inside its surroundings.
+    def _fork(self, spec: ProcessSpec, control: socket.socket, stderr: IO[bytes]) -> int | None:
+        """Start a process through the fork server and return its pid; None if that fails."""
+        if not fork_server.IS_SUPPORTED or not isinstance(self._wiring, Loopback):
+            return None  # A forked process would not be inside its network namespace.
         names = [spec.factory, spec.messages, *([spec.records] if spec.records else [])]
-        return template_for(self._environment).start(names, control, stderr)
+        return fork_server.server_for(self._environment).fork(names, control, stderr)
 
-    def _exec_child(self, spec: ProcessSpec, control: socket.socket, stderr: IO[bytes]) -> int:
-        """Start a process that loads everything itself; return its id."""
+    def _exec(self, spec: ProcessSpec, control: socket.socket, stderr: IO[bytes]) -> int:
+        """Start a process that imports everything itself, and return its pid."""
+        program = "from veilgrid.runtime.supervisor.child import main; main()"
         with self._wiring.inside(spec.node):
-            process = subprocess.Popen(  # noqa: S603 - our own interpreter, our own module
-                [
-                    sys.executable,
-                    "-c",
-                    "from veilgrid.runtime.supervisor.child import main; main()",
-                    str(control.fileno()),
-                ],
-                stdin=subprocess.DEVNULL,
+            return spawn_python(
+                ["-c", program, str(control.fileno())],
                 stdout=stderr,
                 stderr=stderr,
                 pass_fds=(control.fileno(),),
                 env=self._environment,
             )
-        process.returncode = 0  # This module waits for it itself.
-        return process.pid
+
+    def _broadcast(self, command: ToProcess) -> None:
+        for member in self._members.values():
+            member.send(command)
 
     def _send_addresses(self) -> None:
-        directory = Directory(
-            [
-                Address(
-                    node,
-                    child.spec.role,
-                    *self._wiring.reached(node, child.port),
-                    self._verify_keys[node],
-                )
-                for node, child in self._children.items()
-            ],
-            [node for node, child in self._children.items() if not child.is_ended],
-        )
-        for child in self._children.values():
-            if not child.is_ended:
-                self._send_command(child, directory)
-
-    def _send_command(self, child: _Child, message: ToProcess) -> None:
-        try:
-            child.control.sendall(framed(message))
-        except OSError:
-            self._pump(lambda: child.is_ended, time.monotonic() + 5)
-
-    def _until(self, condition: Callable[[], bool], deadline: float, what: str) -> None:
-        """Pump until ``condition``; a process that ends before is a failed start."""
-
-        def ended() -> list[_Child]:
-            return [child for child in self._children.values() if child.is_ended]
-
-        before = {id(child) for child in ended()}
-        fresh: list[_Child] = []
-
-        def is_over() -> bool:
-            fresh[:] = [child for child in ended() if id(child) not in before]
-            return bool(fresh) or condition()
-
-        is_in_time = self._pump(is_over, deadline)
-        if fresh:
-            child = fresh[0]
-            raise RunAborted(
-                f"process {child.spec.node} ended with {child.exit_code} before it "
-                f"could {what}: {_tail(child.stderr_path)}"
+        addresses = [
+            Address(
+                node,
+                member.spec.role,
+                *self._wiring.reached(node, member.port),
+                self._verify_keys[node],
             )
+            for node, member in self._members.items()
+        ]
+        running = [str(node) for node in self._members if self.is_running(node)]
+        self._broadcast(Directory(addresses, running))
+
+    def _await(
+        self,
+        members: Sequence[_Member],
+        is_there: Callable[[_Member], bool],
+        deadline: float,
+        stage: str,
+    ) -> None:
+        """Wait until all ``members`` have reached a stage of their start; none may end before."""
+
+        def ended() -> list[NodeId]:
+            return [member.spec.node for member in members if not self.is_running(member.spec.node)]
+
+        is_in_time = self.wait_until(
+            lambda: bool(ended()) or all(map(is_there, members)), deadline - time.monotonic()
+        )
+        if nodes := ended():
+            ending, stderr = self._exit_of(nodes[0]), self._stderr(nodes[0])
+            raise RunAborted(f"process {ending} before it could {stage}: {stderr}")
         if not is_in_time:
-            raise Unreachable(f"the processes did not {what} in time")
+            raise Unreachable(f"the processes did not {stage} in time")
 
-    def _pump(self, condition: Callable[[], bool], deadline: float) -> bool:
-        """Take reports until ``condition`` or ``deadline``; return whether it holds."""
-        while True:
-            wait = deadline - time.monotonic()
-            is_met = condition()
-            for key, _ in self._selector.select(0 if is_met else max(0.0, min(wait, 0.05))):
-                self._take(key.data)
-            if is_met or condition():
-                return True
-            if wait <= 0:
-                return False
-            if not self._selector.get_map():
-                return condition()
+    def _receive(self, member: _Member, data: bytes) -> None:
+        unparsed = member.unparsed
+        unparsed += data
+        while len(unparsed) >= LENGTH.size:
+            end = LENGTH.size + LENGTH.unpack_from(unparsed)[0]
+            if len(unparsed) < end:
+                return
+            report = self._reports.decode(bytes(unparsed[LENGTH.size : end]))
+            del unparsed[:end]
+            self._handle(member, report)
 
-    def _take(self, child: _Child) -> None:
-        try:
-            data = child.control.recv(1 << 18)
-        except OSError:
-            data = b""
-        if not data:
-            self._reap(child)
-            return
-        child.received += data
-        while len(child.received) >= LENGTH.size:
-            (length,) = LENGTH.unpack_from(child.received)
-            stop = LENGTH.size + length
-            if len(child.received) < stop:
-                break
-            message = self._to_supervisor.decode(bytes(child.received[LENGTH.size : stop]))
-            del child.received[:stop]
-            match message:
-                case Listening(port):
-                    child.port = port
-                case Ready():
-                    child.is_ready = True
-                case Decided(body, seconds):
-                    child.outcomes.append(body)
-                    child.outcome_seconds.append(seconds)
-                    child.seconds = seconds
-                case ProcessFinished():
-                    child.finished = message
+    def _handle(self, member: _Member, report: ToSupervisor) -> None:
+        """Record a report. A restarted process is led through the stages of its start at once."""
+        match report:
+            case Listening(port):
+                member.port = port
+                if self._is_started:
+                    self._send_addresses()
+            case Ready():
+                member.is_ready = True
+                if self._is_started:
+                    member.send(Go())
+            case Decided(body, seconds):
+                member.outcomes.append(body)
+                member.outcome_seconds.append(seconds)
+            case ProcessFinished():
+                member.finished = report
 
-    def _reap(self, child: _Child) -> None:
-        self._selector.unregister(child.control)
-        child.control.close()
-        pid, deadline = child.pid, time.monotonic() + _END_TIMEOUT_S
-        ended, status, usage = os.wait4(pid, os.WNOHANG)
-        while not ended and time.monotonic() < deadline:
-            time.sleep(0.002)
-            ended, status, usage = os.wait4(pid, os.WNOHANG)
-        if not ended:  # A kernel that runs on keeps it from ending.
-            os.kill(pid, signal.SIGKILL)
-            _, status, usage = os.wait4(pid, 0)
-        child.peak_memory_octets = usage.ru_maxrss * 1024
-        child.exit_code = os.waitstatus_to_exitcode(status)
-        child.processor_seconds = usage.ru_utime + usage.ru_stime
-        child.is_ended = True
+    def _exit_of(self, node: NodeId) -> ProcessExit:
+        ending = self._supervisor.exit_of(node)
+        invariant(ending is not None, "only a process that has ended has an exit code")
+        return ending  # type: ignore[return-value]
 
-    def _result(self, child: _Child, outcomes: Any) -> ProcessResult:
-        decoder = msgspec.msgpack.Decoder(outcomes)
-        finished = child.finished or ProcessFinished(0, 0, 0, child.peak_memory_octets)
+    def _stderr(self, node: NodeId) -> str:
+        path = self.folder / f"{node}.stderr"
+        data = path.read_bytes() if path.exists() else b""
+        return data[-_STDERR_LENGTH_MAX:].decode("utf-8", "replace").strip()
+
+    def _result(self, node: NodeId, outcomes: Any) -> ProcessResult:
+        member, ending = self._members[node], self._exit_of(node)
+        finished = member.finished or ProcessFinished(0, 0, 0, ending.peak_memory_bytes)
         return ProcessResult(
-            node=child.spec.node,
-            outcomes=[decoder.decode(body) for body in child.outcomes],
-            exit_code=child.exit_code,
-            seconds=child.seconds,
+            node=node,
+            outcomes=self.outcomes(node, outcomes),
+            exit_code=ending.code,
+            seconds=self.seconds(node),
             octets_sent=finished.octets_sent,
             octets_received=finished.octets_received,
             frames_sent=finished.frames_sent,
             peak_memory_octets=finished.peak_memory_octets,
-            processor_seconds=child.processor_seconds,
-            stderr=_tail(child.stderr_path),
-            outcome_seconds=tuple(child.outcome_seconds),
+            processor_seconds=ending.processor_seconds,
+            stderr=self._stderr(node),
+            outcome_seconds=tuple(member.outcome_seconds),
         )
-
-
-def _tail(path: Path) -> str:
-    data = path.read_bytes() if path.exists() else b""
-    return data[-_STDERR_LENGTH_MAX:].decode("utf-8", "replace").strip()
 
 
 def run_processes(
@@ -559,22 +421,20 @@ def run_processes(
     import_paths: Iterable[Path] = (),
     wiring: Wiring | None = None,
 ) -> list[ProcessResult]:
-    """Run one process for each spec over TLS on this machine until each has decided.
+    """Run one process for each spec on this host, until each has its outcomes.
 
     Parameters
     ----------
     specs
-        One for each process.
+        The processes.
     outcomes
-        Type to decode outcomes into.
+        The type into which outcomes are decoded.
     timeout_s
-        For the machines, from their start.
+        The time limit of the machines, from their start.
     start_timeout_s
-        For starting and connecting all processes.
-    import_paths
-        Folders in which the processes also look for modules.
-    wiring
-        How far apart the processes are; None means not at all.
+        The time limit for starting and connecting all processes.
+    import_paths, wiring
+        See :class:`Deployment`.
 
     Returns
     -------
@@ -586,80 +446,3 @@ def run_processes(
         deployment.start(start_timeout_s)
         deployment.wait(timeout_s)
         return deployment.stop(outcomes)
-
-
-# -- the in-process mode --------------------------------------------------------------------------
-
-
-def run_in_process(
-    specs: Sequence[ProcessSpec], *, step_max: int = 10_000_000
-) -> list[ProcessResult]:
-    """Run the same machines in this process: no sockets, no disk, time passes when all wait.
-
-    Outcomes are handed over as they are, not encoded. Bytes count what frames would carry.
-    """
-    from veilgrid.runtime.audit_log import fresh_signer
-
-    signers = {spec.node: fresh_signer() for spec in specs}
-    names = tuple(sorted(signers))
-    verify_keys = {node: signer.verify_key for node, signer in signers.items()}
-
-    def built(spec: ProcessSpec) -> Machine:
-        return build_machine(
-            spec.factory,
-            encode(spec.arguments),
-            me=lambda: spec.node,
-            records=tuple,
-            randomness=SystemRandomness,
-            peers=lambda: names,
-            signer=lambda: signers[spec.node],
-            verify_keys=lambda: verify_keys,
-        )
-
-    machines = {spec.node: built(spec) for spec in specs}
-    counts = {spec.node: spec.outcome_count for spec in specs}
-    codecs = {spec.node: Codec(load_name(spec.messages)) for spec in specs}
-    return run_machines(machines, codecs=codecs, outcome_counts=counts, step_max=step_max)
-
-
-def run_machines(
-    machines: Mapping[NodeId, Machine],
-    *,
-    codecs: Mapping[NodeId, Codec] | None = None,
-    outcome_counts: Mapping[NodeId, int] | None = None,
-    step_max: int = 10_000_000,
-) -> list[ProcessResult]:
-    """Run ``machines`` in this process until each has decided or nothing is left to do.
-
-    Parameters
-    ----------
-    machines
-        All participants; a message to anybody else is lost.
-    outcome_counts
-        How many outcomes each is asked for; one if not given. Timers run only while some are open.
-    step_max
-        Events in total; more is a :class:`RunAborted`.
-    codecs
-        If given, messages are encoded and decoded as between processes, and counted; without,
-        they are handed over as they are.
-    """
-    counts, memory = outcome_counts or {}, InMemory(machines, codecs)
-
-    def is_open() -> bool:
-        return any(
-            len(decisions) < counts.get(node, 1) for node, decisions in memory.outcomes.items()
-        )
-
-    memory.run(is_open, step_max)
-    return [
-        ProcessResult(
-            node=node,
-            outcomes=memory.outcomes[node],
-            exit_code=0,
-            seconds=memory.seconds[node],
-            octets_sent=memory.sent[node],
-            octets_received=memory.received[node],
-            frames_sent=memory.frames[node],
-        )
-        for node in machines
-    ]

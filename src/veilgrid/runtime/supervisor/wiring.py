@@ -26,7 +26,7 @@ class Wiring(Protocol):
         ...
 
     def inside(self, node: NodeId) -> AbstractContextManager[None]:
-        """Return the surroundings in which a process is started."""
+        """Return the context, such as a network namespace, in which a process is started."""
         ...
 
     def reached(self, node: NodeId, port: int) -> tuple[str, int]:
@@ -38,15 +38,15 @@ class Loopback:
     """Plain loopback, without added latency."""
 
     def host(self, node: NodeId) -> str:  # noqa: ARG002 - the same for all
-        """Return the address of loopback."""
+        """Return the loopback address."""
         return LOOPBACK_HOST
 
     def inside(self, node: NodeId) -> AbstractContextManager[None]:  # noqa: ARG002
-        """Return surroundings that change nothing."""
+        """Return a context that changes nothing."""
         return contextlib.nullcontext()
 
     def reached(self, node: NodeId, port: int) -> tuple[str, int]:  # noqa: ARG002
-        """Return where the process itself listens."""
+        """Return the address on which the process itself listens."""
         return LOOPBACK_HOST, port
 
 
@@ -77,66 +77,66 @@ class Relays(Loopback):
         return self
 
     def __exit__(self, *_: object) -> None:
-        asyncio.run_coroutine_threadsafe(self._end(), self._loop).result(_START_TIMEOUT_S)
+        asyncio.run_coroutine_threadsafe(self._shut_down(), self._loop).result(_START_TIMEOUT_S)
         self._loop.call_soon_threadsafe(self._loop.stop)
         self._thread.join()
         self._loop.close()
 
     def reached(self, node: NodeId, port: int) -> tuple[str, int]:  # noqa: ARG002
-        """Return where the relay of the process that listens on ``port`` does."""
+        """Return the address of the relay in front of ``port``."""
         if port not in self._ports:
             opening = asyncio.run_coroutine_threadsafe(self._open(port), self._loop)
             self._ports[port] = opening.result(_START_TIMEOUT_S)
         return LOOPBACK_HOST, self._ports[port]
 
     def round_trip_s(self) -> float:
-        """Return the round trip as it was asked for."""
+        """Return the configured round-trip time."""
         return 2.0 * self._delay_s
 
     async def _open(self, port: int) -> int:
-        async def take(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        async def relay(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
             try:
-                there = await asyncio.open_connection(LOOPBACK_HOST, port, limit=_CHUNK)
+                upstream = await asyncio.open_connection(LOOPBACK_HOST, port, limit=_CHUNK)
             except OSError:
                 writer.close()  # As if the process itself had refused.
                 return
-            async with asyncio.TaskGroup() as both:
-                both.create_task(self._pass_on(reader, there[1]))
-                both.create_task(self._pass_on(there[0], writer))
+            async with asyncio.TaskGroup() as directions:
+                directions.create_task(self._forward(reader, upstream[1]))
+                directions.create_task(self._forward(upstream[0], writer))
 
-        server = await asyncio.start_server(take, LOOPBACK_HOST, 0, limit=_CHUNK)
+        server = await asyncio.start_server(relay, LOOPBACK_HOST, 0, limit=_CHUNK)
         self._servers.append(server)
         return int(server.sockets[0].getsockname()[1])
 
-    async def _pass_on(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+    async def _forward(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         """Forward each chunk ``delay_s`` after it arrives, until the stream ends."""
-        waiting: asyncio.Queue[tuple[float, bytes]] = asyncio.Queue()
+        in_flight: asyncio.Queue[tuple[float, bytes]] = asyncio.Queue()
 
-        async def hear() -> None:
+        async def read_chunks() -> None:
             data = b"?"
             while data:
                 try:
                     data = await reader.read(_CHUNK)
                 except ConnectionError:
                     data = b""
-                waiting.put_nowait((self._loop.time() + self._delay_s, data))
+                in_flight.put_nowait((self._loop.time() + self._delay_s, data))
 
-        hearing = self._loop.create_task(hear())
+        reading = self._loop.create_task(read_chunks())
         try:
             while True:
-                due, data = await waiting.get()
+                due, data = await in_flight.get()
                 await asyncio.sleep(max(0.0, due - self._loop.time()))
                 if not data:
                     break
                 writer.write(data)
                 await writer.drain()
         except ConnectionError:
-            pass  # Who hung up hears nothing more; the other side learns it below.
+            pass  # The receiver has disconnected; closing the writer ends the other direction.
         finally:
-            hearing.cancel()
+            reading.cancel()
             writer.close()
 
-    async def _end(self) -> None:
+    async def _shut_down(self) -> None:
         for server in self._servers:
             server.close()
         tasks = [task for task in asyncio.all_tasks() if task is not asyncio.current_task()]

@@ -1,0 +1,85 @@
+"""Run the state machines of a deployment in the calling process, without sockets or disk."""
+
+from collections.abc import Mapping, Sequence
+
+from veilgrid.machine import Machine, NodeId
+from veilgrid.runtime.codec import Codec
+from veilgrid.runtime.in_memory import InMemory
+from veilgrid.runtime.supervisor.control import build_machine, encode, load_name
+from veilgrid.runtime.supervisor.spec import ProcessResult, ProcessSpec
+from veilgrid.secret import SystemRandomness
+
+
+def run_in_process(
+    specs: Sequence[ProcessSpec], *, step_max: int = 10_000_000
+) -> list[ProcessResult]:
+    """Build the machines of ``specs`` and run them here; time advances only when all of them wait.
+
+    Outcomes are handed over as they are, not encoded. Bytes count what frames would carry.
+    """
+    from veilgrid.runtime.audit_log import fresh_signer
+
+    signers = {spec.node: fresh_signer() for spec in specs}
+    names = tuple(sorted(signers))
+    verify_keys = {node: signer.verify_key for node, signer in signers.items()}
+
+    def build(spec: ProcessSpec) -> Machine:
+        return build_machine(
+            spec.factory,
+            encode(spec.arguments),
+            me=lambda: spec.node,
+            records=tuple,
+            randomness=SystemRandomness,
+            peers=lambda: names,
+            signer=lambda: signers[spec.node],
+            verify_keys=lambda: verify_keys,
+        )
+
+    machines = {spec.node: build(spec) for spec in specs}
+    counts = {spec.node: spec.outcome_count for spec in specs}
+    codecs = {spec.node: Codec(load_name(spec.messages)) for spec in specs}
+    return run_machines(machines, codecs=codecs, outcome_counts=counts, step_max=step_max)
+
+
+def run_machines(
+    machines: Mapping[NodeId, Machine],
+    *,
+    codecs: Mapping[NodeId, Codec] | None = None,
+    outcome_counts: Mapping[NodeId, int] | None = None,
+    step_max: int = 10_000_000,
+) -> list[ProcessResult]:
+    """Run ``machines`` in this process until each has decided or nothing is left to do.
+
+    Parameters
+    ----------
+    machines
+        All participants; a message to anybody else is lost.
+    outcome_counts
+        The number of outcomes expected of each machine, by default one. Timers fire only while
+        some are missing.
+    step_max
+        The maximum number of events; :class:`RunAborted` is raised beyond it.
+    codecs
+        If given, messages are encoded and decoded as between processes, and counted; without,
+        they are handed over as they are.
+    """
+    counts, memory = outcome_counts or {}, InMemory(machines, codecs)
+
+    def is_undecided() -> bool:
+        return any(
+            len(decisions) < counts.get(node, 1) for node, decisions in memory.outcomes.items()
+        )
+
+    memory.run(is_undecided, step_max)
+    return [
+        ProcessResult(
+            node=node,
+            outcomes=memory.outcomes[node],
+            exit_code=0,
+            seconds=memory.seconds[node],
+            octets_sent=memory.sent[node],
+            octets_received=memory.received[node],
+            frames_sent=memory.frames[node],
+        )
+        for node in machines
+    ]
