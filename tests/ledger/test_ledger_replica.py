@@ -58,7 +58,7 @@ from veilgrid.ledger.pbft.messages import (
 )
 from veilgrid.ledger.pbft.replica import Replica
 from veilgrid.ledger.pbft.service import CHECKPOINT_OPERATION, Change, configure_operation
-from veilgrid.ledger.pbft.view_change import selected
+from veilgrid.ledger.pbft.view_change_rules import selected
 from veilgrid.ledger.pbft.wal_records import RECORDS
 from veilgrid.machine import START, Decide, NodeId, Persist, Received, Send, TimerFired
 from veilgrid.runtime.simulator import CALM, World, tampered

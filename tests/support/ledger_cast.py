@@ -25,7 +25,7 @@ from veilgrid.ledger.pbft.messages import (
 )
 from veilgrid.ledger.pbft.replica import Replica
 from veilgrid.ledger.pbft.service import Snapshot
-from veilgrid.ledger.pbft.view_change import new_view_statement, statement_of
+from veilgrid.ledger.pbft.view_change_rules import new_view_statement, statement_of
 from veilgrid.machine import Effect, Event, Machine, NodeId, Send
 from veilgrid.runtime.simulator import Replaying, Silent, Tampering, Twins, TwoFaced, tampered
 

@@ -37,9 +37,9 @@ _PLACES: Final = {
     "Genoa": {"bootloader": 0, "tee": 1, "snp": 6, "microcode": 7},
     "Turin": {"fmc": 0, "bootloader": 1, "tee": 2, "snp": 3, "microcode": 7},
 }
-"""Where the eight bytes of a platform's version have each part, by generation."""
+"""The position of each component in the eight bytes of a TCB version, by generation."""
 _SUFFIXES: Final = {"bootloader": "1", "tee": "2", "snp": "3", "microcode": "8", "fmc": "9"}
-"""Of the extensions in which a chip's certificate names the same parts."""
+"""The OID suffixes of the extensions that hold the same components in a VCEK certificate."""
 
 
 class Firmware(NamedTuple):
@@ -62,7 +62,7 @@ def inspect(
     evidence
         Of kind ``sev-snp``.
     now_s : seconds since 1970
-        When the certificates have to be valid.
+        The time at which the certificates have to be valid.
     minimum
         A platform with anything older has status ``OutOfDate``.
     roots
@@ -71,7 +71,7 @@ def inspect(
     Raises
     ------
     Forged
-        With every reason.
+        The evidence is not authentic; the error lists every reason.
     """
     report = evidence.statement
     _check_form(report)
@@ -183,7 +183,7 @@ def _chip_problems(
 def _pad_chip_id(name: bytes) -> bytes:
     """Return a chip's name as reports have it: 64 bytes, of which Turin uses eight.
 
-    Older certificates hold the bare octets, newer ones an ASN.1 octet string of them.
+    Older certificates hold the bare bytes, newer ones an ASN.1 octet string of them.
     """
     if name[:2] in (bytes([_OCTET_STRING, 64]), bytes([_OCTET_STRING, 8])):
         bare = name[2:]

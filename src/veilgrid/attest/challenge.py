@@ -29,7 +29,7 @@ class Admittance:
 
 
 @dataclass(frozen=True, slots=True)
-class _Asked:
+class _PendingChallenge:
     nonce: bytes
     public_key: bytes
     at_s: float
@@ -45,9 +45,9 @@ class Gate:
     randomness
         The source of nonces.
     answer_max_s
-        How long an answer may take.
+        The timeout of a challenge.
     valid_s
-        How long an admission lasts.
+        The lifetime of an admission.
     """
 
     def __init__(
@@ -62,19 +62,19 @@ class Gate:
         self._randomness = randomness
         self._answer_max_s = answer_max_s
         self._valid_s = valid_s
-        self._asked: dict[NodeId, _Asked] = {}
+        self._asked: dict[NodeId, _PendingChallenge] = {}
         self._admitted: dict[NodeId, Admittance] = {}
         self._has_told_software = False
 
     def challenge(self, node: NodeId, public_key: bytes, now_s: float) -> bytes:
-        """Return the nonce with which ``node`` is asked; an earlier one does not count any more.
+        """Return a new nonce for ``node``, which invalidates any earlier one.
 
         Parameters
         ----------
         node
-            From its certificate.
+            The name in its certificate.
         public_key
-            Under which the directory says that it signs.
+            Its signing key according to the membership file.
         now_s : seconds since 1970
             The verifier's clock.
         """
@@ -82,8 +82,8 @@ class Gate:
             oldest = min(self._asked, key=lambda peer: self._asked[peer].at_s)
             del self._asked[oldest]
         nonce = self._randomness.octets(NONCE_LENGTH)
-        invariant(len(nonce) == NONCE_LENGTH, "randomness gives as many octets as were asked for")
-        self._asked[node] = _Asked(nonce, public_key, now_s)
+        invariant(len(nonce) == NONCE_LENGTH, "randomness gives the requested number of bytes")
+        self._asked[node] = _PendingChallenge(nonce, public_key, now_s)
         return nonce
 
     def admit(self, node: NodeId, evidence: Evidence, now_s: float) -> Claims:
@@ -92,7 +92,7 @@ class Gate:
         Parameters
         ----------
         node
-            From the certificate of the connection on which the answer came.
+            The name in the certificate of the connection on which the answer came.
         evidence
             The answer.
         now_s : seconds since 1970
@@ -101,7 +101,7 @@ class Gate:
         Raises
         ------
         EvidenceRefused
-            It was not asked, answers too late, or does not show what it has to.
+            The node was not challenged, answered too late, or its evidence is rejected.
         """
         challenge = self._asked.pop(node, None)
         self._admitted.pop(node, None)

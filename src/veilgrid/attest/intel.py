@@ -54,7 +54,7 @@ STATUSES: Final = frozenset(
         "TDRelaunchAdvisedConfigurationNeeded",
     }
 )
-"""What a policy may accept; ``Revoked`` it may not."""
+"""The TCB statuses that a policy may accept, which exclude ``Revoked``."""
 
 
 def load_dcap_qvl() -> Any:
@@ -72,7 +72,7 @@ def inspect(evidence: Evidence, now_s: float) -> QuoteContents:
     Raises
     ------
     Forged
-        With every reason.
+        The evidence is not authentic; the error lists every reason.
     SetupError
         dcap-qvl is not installed.
     """

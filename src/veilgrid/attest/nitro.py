@@ -30,14 +30,14 @@ def inspect(evidence: Evidence, now_s: float, roots: frozenset[str] = ROOTS) -> 
     evidence
         Of kind ``nitro``.
     now_s : seconds since 1970
-        When the certificates have to be valid.
+        The time at which the certificates have to be valid.
     roots
         Fingerprints; others than AWS's are for tests.
 
     Raises
     ------
     Forged
-        With every reason.
+        The evidence is not authentic; the error lists every reason.
     SetupError
         cbor2 is not installed.
     """
@@ -83,7 +83,7 @@ def _sign1(data: bytes) -> tuple[bytes, bytes, bytes]:
     return protected, payload, signature
 
 
-def _decode_cbor(data: bytes, what: str) -> Any:
+def _decode_cbor(data: bytes, subject: str) -> Any:
     try:
         import cbor2
     except ImportError:
@@ -92,9 +92,9 @@ def _decode_cbor(data: bytes, what: str) -> Any:
     try:
         value = cbor2.CBORDecoder(stream, read_size=1).decode()
     except (cbor2.CBORError, ValueError, TypeError, OverflowError, RecursionError):
-        raise Forged(f"the {what} is malformed") from None
+        raise Forged(f"the {subject} is malformed") from None
     if stream.read(1):
-        raise Forged(f"the {what} has trailing bytes")
+        raise Forged(f"the {subject} has trailing bytes")
     return value
 
 
@@ -111,7 +111,7 @@ def _document(payload: bytes) -> dict[str, Any]:
 
 
 def _check_document(document: dict[str, Any]) -> Iterator[str]:
-    """Yield which of the document's own rules do not hold [AWS Nitro 2024]."""
+    """Yield each violation of the document format's rules [AWS Nitro 2024]."""
     module, moment = document.get("module_id"), document.get("timestamp")
     if not isinstance(module, str) or not module:
         yield "the document names no module"

@@ -71,7 +71,7 @@ class Minimum(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def firmware(self) -> amd.Firmware:
-        """The same as a tuple."""
+        """The minimum versions as a tuple."""
         return amd.Firmware(self.bootloader, self.tee, self.snp, self.microcode, self.fmc)
 
 
@@ -100,7 +100,7 @@ def read_policy(path: Path) -> Policy:
     Raises
     ------
     ConfigError
-        Every broken rule at once.
+        The policy is invalid; the error lists every problem.
     SetupError
         The file cannot be read.
     """

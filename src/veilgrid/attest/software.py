@@ -44,7 +44,7 @@ class SoftwareStatement(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class SoftwareProvider:
-    """Quotes and seals with a root key from a file: ``hardware=False``.
+    """A provider that quotes and seals with a root key from a file: ``hardware=False``.
 
     Parameters
     ----------
@@ -80,7 +80,7 @@ class SoftwareProvider:
 
     @classmethod
     def load(cls, path: Path, measurement: bytes | None = None) -> "SoftwareProvider":
-        """Take the root from the file ``path``."""
+        """Load the root from the file ``path``."""
         try:
             data = path.read_bytes()
         except OSError as error:
@@ -100,7 +100,7 @@ class SoftwareProvider:
 
     def quote(self, report_data: bytes, now_s: float) -> Evidence:
         """Return evidence of kind ``software`` that contains ``report_data``."""
-        invariant(len(report_data) == BINDING_LENGTH, "evidence is bound to 64 octets")
+        invariant(len(report_data) == BINDING_LENGTH, "evidence is bound to 64 bytes")
         statement = SoftwareStatement(
             measurement=self.measurement,
             report_data=report_data,
@@ -133,7 +133,7 @@ class SoftwareProvider:
         Raises
         ------
         SetupError
-            Another root, program or label, or damage: which of them cannot be told.
+            The root, program or label differs, or the data is damaged; these look the same.
         """
         from nacl.bindings import crypto_aead_xchacha20poly1305_ietf_decrypt as decrypt
         from nacl.exceptions import CryptoError
@@ -187,7 +187,7 @@ def inspect(evidence: Evidence, roots: frozenset[bytes]) -> QuoteContents:
     Raises
     ------
     Forged
-        It is malformed, signed by nobody known, or its signature does not hold.
+        It is malformed, its root is unknown, or its signature is invalid.
     """
     try:
         statement = msgspec.msgpack.decode(evidence.statement, type=SoftwareStatement)
@@ -210,7 +210,7 @@ def inspect(evidence: Evidence, roots: frozenset[bytes]) -> QuoteContents:
 def measure_package() -> bytes:
     """Return a digest of the installed package's source files, 48 bytes (SHA-384).
 
-    It identifies a version. It protects nothing: who can change the files can change this, too.
+    It identifies a version but protects nothing, since it can be changed along with the files.
     """
     folder = Path(__file__).parents[2]
     digest = hashlib.sha384(b"veilgrid package 1\x00")

@@ -44,7 +44,7 @@ class Appraisal:
 
     @property
     def is_accepted(self) -> bool:
-        """Nothing speaks against it."""
+        """True if there is no reason for rejection."""
         return self.claims is not None and not self.problems
 
 
@@ -62,16 +62,16 @@ def examine(
     Parameters
     ----------
     evidence
-        What the process showed.
+        The evidence that the process presented.
     policy
-        What it has to show.
+        The requirements on it.
     now_s : seconds since 1970
         The verifier's clock.
     bound
-        What the evidence has to contain: :func:`~veilgrid.attest.evidence.binding` of the
+        The required report data: :func:`~veilgrid.attest.evidence.binding` of the
         process's public key and the nonce that was sent to it.
     is_told
-        Warn that software evidence was accepted; who has said so before need not repeat it.
+        If True, log a warning when software evidence is accepted.
     asked_s : seconds since 1970
         When the verifier drew the nonce, by its own clock. Evidence that holds it is no older, so
         its own date, written by a clock that may be wrong, is not looked at.
@@ -116,7 +116,7 @@ def verify(
     Raises
     ------
     EvidenceRefused
-        With every reason.
+        The evidence is rejected; the error lists every reason.
     """
     verdict = examine(evidence, policy, now_s, bound, is_told=is_told, asked_s=asked_s)
     if verdict.claims is None or verdict.problems:

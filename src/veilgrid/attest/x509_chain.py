@@ -12,7 +12,7 @@ if TYPE_CHECKING:
     from cryptography import x509
 
 
-def parse_der(octets: bytes, what: str) -> "x509.Certificate":
+def parse_der(data: bytes, subject: str) -> "x509.Certificate":
     """Return a certificate from DER.
 
     AMD's chip certificates have serial number 0, about which the library warns.
@@ -20,19 +20,19 @@ def parse_der(octets: bytes, what: str) -> "x509.Certificate":
     Raises
     ------
     Forged
-        It is none.
+        The certificate is malformed.
     """
     from cryptography import x509
 
     try:
         with _without_warnings():
-            return _parse_eagerly(x509.load_der_x509_certificate(octets))
+            return _parse_eagerly(x509.load_der_x509_certificate(data))
     except _library_errors():
-        raise Forged(f"the certificate of {what} is malformed") from None
+        raise Forged(f"the certificate of {subject} is malformed") from None
 
 
 def parse_pem(
-    octets: bytes, what: str, *, allow_serial_zero: bool = False
+    data: bytes, subject: str, *, allow_serial_zero: bool = False
 ) -> list["x509.Certificate"]:
     """Return certificates from PEM, at least one.
 
@@ -46,8 +46,7 @@ def parse_pem(
     try:
         with _without_warnings():
             certificates = [
-                _parse_eagerly(certificate)
-                for certificate in x509.load_pem_x509_certificates(octets)
+                _parse_eagerly(certificate) for certificate in x509.load_pem_x509_certificates(data)
             ]
             if allow_serial_zero or all(
                 certificate.serial_number > 0 for certificate in certificates
@@ -55,7 +54,7 @@ def parse_pem(
                 return certificates
             raise ValueError("serial number")
     except _library_errors():
-        raise Forged(f"a certificate of {what} is malformed") from None
+        raise Forged(f"a certificate of {subject} is malformed") from None
 
 
 @contextmanager
@@ -107,13 +106,13 @@ def check_chain(
     Parameters
     ----------
     chain
-        Each signed by the next, the last by itself.
+        The certificates, each signed by the next and the last by itself.
     names
-        What each certificate is called in reasons.
+        The name of each certificate in messages.
     roots
         Fingerprints that the last one may have.
     now_s : seconds since 1970
-        When all have to be valid.
+        The time at which all have to be valid.
     """
     for depth, (certificate, name) in enumerate(zip(chain, names, strict=True)):
         yield from _check_dates(certificate, name, now_s)
@@ -164,12 +163,12 @@ def parse_timestamp(text: str) -> float:
     return (parsed if parsed.tzinfo else parsed.replace(tzinfo=UTC)).timestamp()
 
 
-def check_validity(what: str, start_s: float, end_s: float, now_s: float) -> Iterator[str]:
+def check_validity(subject: str, start_s: float, end_s: float, now_s: float) -> Iterator[str]:
     """Yield why ``now_s`` is outside a time of validity."""
     if now_s < start_s:
-        yield f"{what} is dated {_format_time(start_s)}, which is after the given time"
+        yield f"{subject} is dated {_format_time(start_s)}, which is after the given time"
     if now_s > end_s:
-        yield f"{what} expired at {_format_time(end_s)}"
+        yield f"{subject} expired at {_format_time(end_s)}"
 
 
 def _format_time(seconds: float) -> str:

@@ -24,7 +24,7 @@ class Load(msgspec.Struct, frozen=True):
     Attributes
     ----------
     request_count, operation_count
-        Requests, and operations in each.
+        The number of requests, and of operations in each.
     at_once
         The number of requests in flight.
     """
@@ -38,13 +38,13 @@ class CountingApplication:
     """A minimal order-dependent application that counts operations and chains their digests."""
 
     def genesis(self) -> tuple[int, bytes]:
-        """Return that nothing was counted."""
+        """Return the initial state."""
         return 0, bytes(32)
 
     def apply(
         self, state: tuple[int, bytes], _context: Context, operation: bytes
     ) -> tuple[tuple[int, bytes], bytes]:
-        """Return the next count; it is the result."""
+        """Count an operation, and return the new count as its result."""
         count, head = state
         return (count + 1, digest_of("tally", head + operation)), encode(count + 1)
 
@@ -52,9 +52,9 @@ class CountingApplication:
         """Return the bytes of a state."""
         return encode(state)
 
-    def decode(self, octets: bytes) -> tuple[int, bytes]:
-        """Return the state of these bytes."""
-        return msgspec.msgpack.decode(octets, type=tuple[int, bytes])
+    def decode(self, data: bytes) -> tuple[int, bytes]:
+        """Decode a state."""
+        return msgspec.msgpack.decode(data, type=tuple[int, bytes])
 
 
 def tally_of(_genesis: Configuration) -> CountingApplication:
@@ -107,14 +107,14 @@ class Quiet:
         self._replica = replica
 
     def handle(self, event: Event) -> list[Effect]:
-        """Pass everything on but outcomes."""
+        """Forward all effects except outcomes."""
         return [e for e in self._replica.handle(event) if not isinstance(e, Decide)]
 
 
 def build_replica(
     me: NodeId, signer: Signs, verify_keys: Mapping[NodeId, bytes], records: Sequence[Any]
 ) -> Replica:
-    """Make a replica that counts."""
+    """Build a replica of the counting application."""
     settings = ReplicaSettings(view_timeout_ns=_PATIENCE_NS)
     return Replica(
         me, configuration_of(verify_keys), signer, CountingApplication(), records, settings
@@ -124,7 +124,7 @@ def build_replica(
 def build_quiet(
     me: NodeId, signer: Signs, verify_keys: Mapping[NodeId, bytes], records: Sequence[Any]
 ) -> Quiet:
-    """Make a replica that counts and keeps its outcomes to itself."""
+    """Build a counting replica that suppresses its outcomes."""
     return Quiet(build_replica(me, signer, verify_keys, records))
 
 
@@ -135,7 +135,7 @@ def build_client(
     arguments: Load,
     records: Sequence[Any],
 ) -> LoadClient:
-    """Make a client with a load."""
+    """Build a client that submits a workload."""
     genesis = configuration_of(verify_keys)
     client = Client(me, genesis, signer, records, patience_ns=_PATIENCE_NS)
     return LoadClient(client, arguments)

@@ -29,7 +29,7 @@ from veilgrid.masked.task import scale_penalty, with_linear
 from veilgrid.secret import Randomness
 
 LINEAR_TOLERANCE = 1e-9
-"""By so much, relative, a c' may differ from the one that follows from the registered one."""
+"""The relative tolerance between a submitted c' and the one recomputed from the bid."""
 
 
 class SitePrices(NamedTuple):
@@ -43,7 +43,7 @@ class SitePrices(NamedTuple):
 
     @classmethod
     def of(cls, offer: ExchangeState, place: int) -> "SitePrices":
-        """Take one member's part of an offer whose penalties are balanced by the day."""
+        """Extract one member's prices and targets; the penalty scale is constant over the day."""
         return cls(
             offer.price_p[place],
             offer.price_q[place],
@@ -54,7 +54,7 @@ class SitePrices(NamedTuple):
 
     @property
     def scale(self) -> float:
-        """By which penalties are multiplied."""
+        """The factor by which the penalties are multiplied."""
         return BALANCE_FACTOR**self.power
 
 
@@ -91,7 +91,7 @@ class EdgeDevice:
 
     @property
     def name(self) -> str:
-        """Of the site."""
+        """The name of the site."""
         return str(self.form.site.name)
 
     @property
@@ -112,7 +112,7 @@ class EdgeDevice:
         return self.key.rows_for(self.form.coupling)
 
     def task(self, kind: str, offer: SitePrices) -> MaskedProblem:
-        """Mask an offer: with its targets if the answer is to be near them, else prices alone."""
+        """Mask the subproblem of an iteration: penalised with targets, or with prices only."""
         if kind != NEAR:
             linear = self.form.linear(offer.price_p, offer.price_q, is_cheapest=True)
             return with_linear(self.cheapest, self.key.linear(linear, self.form.cheapest))
@@ -126,8 +126,8 @@ class EdgeDevice:
     def setpoints(self, solution: DenseSolution) -> Floats:
         """Recover the site's own set-points, (variable,), inside their bounds."""
         site = self.form.site
-        own = self.key.recover(solution.values)[: self.form.own_count]
-        return np.clip(own, site.lower, site.upper)
+        values = self.key.recover(solution.values)[: self.form.own_count]
+        return np.clip(values, site.lower, site.upper)
 
 
 class RegisteredBid(NamedTuple):
@@ -167,7 +167,7 @@ class RegisteredBid(NamedTuple):
         return active, reactive[0] if reactive else None
 
 
-def agrees(found: Floats, due: Floats) -> bool:
-    """Whether numbers that were handed in are those that follow, but for rounding."""
-    size = max(1.0, float(np.max(np.abs(due), initial=0.0)))
-    return float(np.max(np.abs(found - due), initial=0.0)) <= LINEAR_TOLERANCE * size
+def agrees(submitted: Floats, expected: Floats) -> bool:
+    """Return whether submitted values equal the recomputed ones, up to rounding."""
+    size = max(1.0, float(np.max(np.abs(expected), initial=0.0)))
+    return float(np.max(np.abs(submitted - expected), initial=0.0)) <= LINEAR_TOLERANCE * size

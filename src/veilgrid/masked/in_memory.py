@@ -32,10 +32,10 @@ from veilgrid.secret import Randomness, Secret
 from veilgrid.signature import Signer
 
 _PATIENCE: Final = Patience(batch_ns=1)
-"""Any delay gathers all that can be said at a time into one batch."""
+"""Timeouts in virtual time. Any positive delay puts simultaneous requests into one batch."""
 
 _EVENTS_A_SITE_MAX: Final = 20_000
-"""In one step, and ten times as many besides; waiting for a silent site takes a few thousand."""
+"""The event limit per step, and a tenth of that elsewhere. A silent site takes a few thousand."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -62,7 +62,7 @@ class MaskedSettings:
 
 
 SETTINGS: Final = MaskedSettings()
-"""Of the command line."""
+"""The settings that the command line uses."""
 
 
 class MaskedDay:
@@ -145,7 +145,7 @@ class MaskedDay:
     @property
     def sites(self) -> EdgeDevices:
         """The edge devices, until :meth:`end_steps`."""
-        invariant(self._sites is not None, "sites are there while steps are taken")
+        invariant(self._sites is not None, "the sites exist until the steps have ended")
         return self._sites  # type: ignore[return-value]
 
     @property
@@ -154,12 +154,12 @@ class MaskedDay:
         return sum(self._memory.frames.values()), sum(self._memory.sent.values())
 
     def steps(self) -> Iterator[Session]:
-        """Play the day; yield the operator's session after each step that validators approved.
+        """Run the day; yield the operator's session after each step that validators approved.
 
         Raises
         ------
         RunAborted
-            The ledger refused the day, validators a step, or every worker was refused.
+            The ledger rejected the day, or the validators rejected a step or every worker.
         """
         view, outcomes = self.operator.ledger.view, self._memory.outcomes[self.operator.me]
         self._open()
@@ -184,7 +184,7 @@ class MaskedDay:
                 return
 
     def _open(self) -> None:
-        """Play until the ledger has answered the first operation, which opens the day."""
+        """Run until the ledger has answered the first operation, which opens the day."""
         records = self.validator.replica.service.records
         self._memory.run_until(lambda: bool(records), self._events_max)
         result = decode_result(msgspec.msgpack.decode(records[0], type=Record).result)
@@ -192,7 +192,7 @@ class MaskedDay:
             raise RunAborted(f"the ledger rejected an operation of the operator: {result.reason}")
 
     def end_steps(self) -> None:
-        """Let sites and workers go, with their masks and factors; the ledger stays open."""
+        """Release the sites and workers, with their masks and factors; the ledger stays open."""
         staying = (self.agreement.operator, *self.agreement.validators)
         self._memory.keep_only([NodeId(name) for name in staying])
         self._sites = None

@@ -20,7 +20,7 @@ TARIFF: Final = Ask.TARIFF.value
 NEAR: Final = Ask.NEAR.value
 CHEAPEST: Final = Ask.CHEAPEST.value
 VOID: Final = "void"
-"""Kind of a step whose answers are not used, because a site was excluded meanwhile."""
+"""The kind of a step whose solutions are not used, because a site was excluded meanwhile."""
 
 
 class BidDigests(msgspec.Struct, frozen=True, tag="Book"):
@@ -46,7 +46,7 @@ class BidDigests(msgspec.Struct, frozen=True, tag="Book"):
         return digest_of("bid", encode(self))
 
     def tasked(self, step: int, kind: str, linear: bytes, power: int) -> "Tasked":
-        """Return the task that this bid makes of a c' and a power of the penalties."""
+        """Return the task of this bid for a c' and an exponent of the penalty scale."""
         if kind != NEAR:
             return Tasked(step, kind, self.site, self.cheapest, linear)
         other = self.cheapest if power else b""
@@ -161,7 +161,7 @@ class Solved(msgspec.Struct, frozen=True, tag=True):
 
     @classmethod
     def of(cls, site: str, step: int, submission: WorkerSolution) -> "Solved":
-        """Write a submission as it travels."""
+        """Convert a submission to its wire form."""
         claim, solution = submission
         parts = (part.astype("<i8").tobytes() for part in (solution.y, solution.multipliers))
         return cls(site, step, claim, *parts)
@@ -251,7 +251,7 @@ BESIDE = (
     | FetchCosts
 )
 MESSAGES = DAY_MESSAGES | BESIDE
-"""The union that crosses the wire of a day."""
+"""The message types of a masked day."""
 
 
 # -- what an owner tells its own machine; it crosses no wire --------------------------------------
@@ -326,7 +326,7 @@ RECORDS = (
     | AnswersReceived
     | Solved
 )
-"""The union that journals of a day hold."""
+"""The record types in the journals of a masked day."""
 
 
 # -- outcomes -------------------------------------------------------------------------------------

@@ -74,7 +74,7 @@ from veilgrid.masked.worker import ProblemCache
 from veilgrid.signature import Signs
 
 _COST_MAX: Final = 1e100
-"""Currency; declared costs up to it can be added up."""
+"""The largest declared cost, in currency units, that can be summed safely."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -332,7 +332,7 @@ class Operator:
         step = view.iteration
         if view.refusals:
             return self._give_up("refused")
-        if session.taken >= step:  # Taken, not approved yet.
+        if session.taken >= step:  # Applied, but not approved yet.
             return self._propose()
         effects: list[Effect] = []
         if session.taken == step - 1 and step > 1 and self._once("ended", step - 1):
@@ -355,7 +355,7 @@ class Operator:
         return self.session  # type: ignore[return-value]
 
     def _send_step(self, step: int) -> list[Effect]:
-        """Offer to all members; workers and validators get the c' that follow."""
+        """Send prices to all members, and the resulting c' to workers and validators."""
         session, effects = self._require_session(), list[Effect]()
         self._sent_step, self._sent = step, {}
         self._solved = {k: s for k, s in self._solved.items() if k[0] >= step}
@@ -364,7 +364,7 @@ class Operator:
             effects.append(Send(self.agreement.home(site), offered))
             effects += send_all([*self.agreement.validators, *self.agreement.workers], tasked)
         absent = [s for s in self.agreement.members if s in session.excluded]
-        for site in absent:  # Excluded by the operator alone: validators miss it, too.
+        for site in absent:  # Only the operator has excluded it; validators will too.
             if site not in self.ledger.view.excluded:
                 tasked = Tasked(step, NEAR, site, b"", b"")
                 effects += send_all(self.agreement.validators, tasked)
@@ -387,7 +387,7 @@ class Operator:
         return [Send(to, session.asked(step, site, self._prices(site))[1])]
 
     def _answer(self, step: int, site: str) -> Floats | None:
-        """Return the accepted masked solution of a site, None before it is here."""
+        """Return the accepted masked solution of a site, or None until it has arrived."""
         task = self.ledger.view.tasks.get(site)
         if task is None or not task.accepted:
             return None
@@ -399,9 +399,9 @@ class Operator:
 
     def _take_step(self, step: int) -> list[Effect]:
         session, view = self._require_session(), self.ledger.view
-        fallen = tuple(sorted(set(view.excluded) & set(session.members)))
-        if fallen:
-            taken = AnswersReceived(step, VOID, excluded=fallen)
+        newly_excluded = tuple(sorted(set(view.excluded) & set(session.members)))
+        if newly_excluded:
+            record = AnswersReceived(step, VOID, excluded=newly_excluded)
         elif self._missing_problems():
             return self._fetch_problems() if self._once("problems", step) else []
         else:
@@ -409,11 +409,11 @@ class Operator:
             known = {site: y for site, y in values.items() if y is not None}
             if session.kind != CHEAPEST:
                 data = {site: octets_of(known[site]) for site in session.members}
-                taken = AnswersReceived(step, session.kind, data, own_cost=self._own_cost(known))
+                record = AnswersReceived(step, session.kind, data, own_cost=self._own_cost(known))
             else:
-                taken = self._cheapest_taken(step, known)
-        session.absorb(taken)
-        return [Persist(taken), *self._propose()]
+                record = self._cheapest_answers(step, known)
+        session.absorb(record)
+        return [Persist(record), *self._propose()]
 
     def _own_cost(self, values: dict[str, Floats]) -> float:
         """Compute the total device cost of all sites from masked costs [masked 3.3]."""
@@ -430,7 +430,7 @@ class Operator:
                 total += uncontrolled
         return total
 
-    def _cheapest_taken(self, step: int, values: dict[str, Floats]) -> AnswersReceived:
+    def _cheapest_answers(self, step: int, values: dict[str, Floats]) -> AnswersReceived:
         """Compute the sites' total optimality gap from masked costs."""
         session, sites = self._require_session(), []
         for site in session.members:
@@ -440,7 +440,7 @@ class Operator:
         return AnswersReceived(step, CHEAPEST, site_gap=site_gap_of(sites))
 
     def _missing_problems(self) -> dict[bytes, str]:
-        """Problems without penalty that are not here yet, with their sites."""
+        """Return the unpenalised problems that have not arrived, with their sites."""
         session = self._require_session()
         sites_by_digest = {session.bids[site].book.cheapest: site for site in session.members}
         return {d: site for d, site in sites_by_digest.items() if d not in self.cache.problems}
@@ -452,17 +452,17 @@ class Operator:
         ]
 
     def _propose(self) -> list[Effect]:
-        """Put the last step to the vote; again after an exclusion."""
+        """Propose the last step to the validators, and again after an exclusion."""
         session, view = self._require_session(), self.ledger.view
         report, step = session.report, view.iteration
         if report is None or report.step != step or view.proposal is not None:
             return []
-        fallen = set(view.excluded) & set(session.members)
+        newly_excluded = set(view.excluded) & set(session.members)
         effects: list[Effect] = []
-        if fallen:
-            taken = AnswersReceived(step, VOID, excluded=tuple(sorted(fallen)))
-            session.absorb(taken)
-            effects.append(Persist(taken))
+        if newly_excluded:
+            record = AnswersReceived(step, VOID, excluded=tuple(sorted(newly_excluded)))
+            session.absorb(record)
+            effects.append(Persist(record))
             report = session.report
             invariant(report is not None, "a void step has its report")
         if not self._once("propose", step, len(view.excluded)):
@@ -551,7 +551,7 @@ class Operator:
         ]
 
     def exchange_cost(self, demand_p: Floats) -> float:
-        """Cost of the substation's exchange, currency."""
+        """Return the cost of the exchange at the substation, in currency units."""
         register, exchange = self.public.register, demand_p.sum(axis=0)
         return float(np.maximum(register.buy * exchange, register.sell * exchange).sum())
 

@@ -1,7 +1,7 @@
 """Scheme ``masked``: a day whose site problems are solved masked, by third parties [masked 3].
 
-The machines of a deployment plan it, in this process. What is added here is what only the owner of
-all data can do: collect the set-points, and say why a day has no plan.
+The machines of a deployment plan it, in this process. This module adds what only the owner of
+all data can do: collect the set-points, and diagnose an infeasible day.
 """
 
 from collections.abc import Callable
@@ -33,21 +33,21 @@ from veilgrid.secret import Randomness
 _Held = TypeVar("_Held")
 
 BYTES_PER_ENTRY: Final = 200
-"""Memory for each entry of a site's dense mask, which has as many as its variables squared.
+"""The memory per entry of a site's dense mask, whose size is its variables squared.
 
 Measured as 170 on the street of ``veilgrid new`` over 240 intervals.
 """
 MEMORY_MAX: Final = 32 * 2**30
-"""Days that need more take hours on any machine."""
+"""The memory limit. Days that need more take hours on any machine."""
 
 
 class MaskedOutcome(NamedTuple):
-    """A masked day.
+    """The outcome of a masked day.
 
     Attributes
     ----------
     refused
-        Workers of which validators refused a claim.
+        The workers with a claim that the validators rejected.
     excluded
         Sites (indices) that were silent or announced a c' that does not follow; they count at
         their forecast.
@@ -64,13 +64,13 @@ class Watched(NamedTuple):
     Attributes
     ----------
     kind
-        What was asked.
+        The kind of subproblem.
     demand_p, demand_q
-        As the operator recovered them.
+        The net demands that the operator recovered.
     problems, answers
-        As validators hold them.
+        The masked problems and solutions that the validators hold.
     solutions
-        What edge devices recover, all variables: the truth to score attacks against.
+        All variables as the edge devices recover them: the ground truth for attacks.
     """
 
     iteration: int
@@ -112,17 +112,17 @@ def plan_masked(
     Parameters
     ----------
     day, limits
-        What to plan and within which limits.
+        The day to plan, and the network limits.
     randomness
-        For keys and masks; the plan depends on it within the tolerance only.
+        The source of keys and masks; the plan depends on it within the tolerance only.
     settings
-        How.
+        The settings of coordination, masking, workers and validators.
     start
         ``warm`` of the last day's outcome; anything else starts from the tariff.
     progress
         Called once an iteration; an exception from it ends the run.
     cast
-        Who plays the roles.
+        The factory of each role.
     watch
         Called with each iteration's data.
 
@@ -131,7 +131,7 @@ def plan_masked(
     InputError
         The day is too large; see :func:`check_size`.
     RunAborted
-        Validators refused a step, or every worker.
+        The validators rejected a step, or every worker.
     """
     check_size(day)
     if len(day.sites) == 1:
@@ -139,23 +139,23 @@ def plan_masked(
     if isinstance(settings.exchange, NeighbourSettings):
         settings = replace(settings, exchange=settings.exchange.at(day))
     day, last = _with_forecasts_in_bounds(day), start if isinstance(start, ExchangeState) else None
-    # Workers share the cores already; threads inside their small products would only fight.
+    # Workers share the cores already; BLAS threads in their small products would only compete.
     with ThreadPoolExecutor(settings.worker_count) as pool, threadpool_limits(1, user_api="blas"):
-        played = MaskedDay(day, limits, randomness, settings, last, cast, pool)
-        found = _coordinated(played, day, limits, progress, watch)
-        played.end_steps()
-    outcome = found.outcome
+        masked_day = MaskedDay(day, limits, randomness, settings, last, cast, pool)
+        coordinated = _coordinate(masked_day, day, limits, progress, watch)
+        masked_day.end_steps()
+    outcome = coordinated.outcome
     if isinstance(settings.exchange, NeighbourSettings):
-        outcome = counted(day, limits, found)
-    messages, octets = played.traffic
+        outcome = counted(day, limits, coordinated)
+    messages, byte_total = masked_day.traffic
     outcome = replace(
         outcome,
         message_count=outcome.message_count + messages,
-        byte_count=outcome.byte_count + octets,
-        record=played,
+        byte_count=outcome.byte_count + byte_total,
+        record=masked_day,
     )
-    refused = frozenset(worker for worker, _ in played.operator.ledger.view.dropped)
-    return MaskedOutcome(outcome, refused, found.excluded)
+    refused = frozenset(worker for worker, _ in masked_day.operator.ledger.view.dropped)
+    return MaskedOutcome(outcome, refused, coordinated.excluded)
 
 
 def _with_forecasts_in_bounds(day: Day) -> Day:
@@ -164,37 +164,37 @@ def _with_forecasts_in_bounds(day: Day) -> Day:
     return replace(day, sites=tuple(sites))
 
 
-def _coordinated(
-    played: MaskedDay,
+def _coordinate(
+    masked_day: MaskedDay,
     day: Day,
     limits: Limits,
     progress: ProgressSink | None,
     watch: Callable[[Watched], None] | None,
 ) -> Coordinated:
-    """Play steps until the operator ends the day, it proves to have no plan, or it is cut short."""
+    """Run steps until the day has ended, has proved infeasible, or is interrupted."""
     status, violations, shown = None, tuple[tuple[int, int, float], ...](), 0
     try:
-        for session in played.steps():
+        for session in masked_day.steps():
             if len(session.history) > shown:
                 shown += 1
                 if watch is not None:
-                    watch(_watched(played, session))
+                    watch(_watched(masked_day, session))
                 if progress is not None:
                     progress(session.history[-1])
             if session.loop.question is not Ask.CHEAPEST and session.loop.is_suspect:
-                violations = least_violation(reduce(without, _excluded(played), day), limits)
+                violations = least_violation(reduce(without, _excluded(masked_day), day), limits)
                 if violations:
                     status = RunStatus.INFEASIBLE
                     break
     except Interrupted:
         status = RunStatus.ABORTED
-    session, excluded = _held(played.operator.session), _excluded(played)
+    session, excluded = _require(masked_day.operator.session), _excluded(masked_day)
     if excluded and set(day.flexible) <= set(excluded):  # Nothing is left to coordinate.
         return Coordinated(central(reduce(without, excluded, day), limits), (), (), excluded)
-    loop, names = session.loop, () if violations else played.agreement.clients
+    loop, names = session.loop, () if violations else masked_day.agreement.clients
     outcome = Coordination(
         status=status or loop.status,
-        setpoints=[_held(played.sites.setpoints(name)) for name in names],
+        setpoints=[_require(masked_day.sites.setpoints(name)) for name in names],
         price_p=loop.result.price_p,
         price_q=loop.result.price_q,
         rent=float(loop.result.rent.sum()),
@@ -205,29 +205,29 @@ def _coordinated(
     return Coordinated(outcome, session.checked, loop.coordinator.network.announced, excluded)
 
 
-def _excluded(played: MaskedDay) -> tuple[int, ...]:
-    return tuple(map(played.agreement.clients.index, played.operator.ledger.view.excluded))
+def _excluded(masked_day: MaskedDay) -> tuple[int, ...]:
+    return tuple(map(masked_day.agreement.clients.index, masked_day.operator.ledger.view.excluded))
 
 
-def _watched(played: MaskedDay, session: Session) -> Watched:
-    """Collect what each role holds of the step that was approved last."""
-    step, members, validator = session.taken, session.members, played.validator
-    answers = [_held(validator.accepted(step, site)) for site in members]
-    keys = [_held(played.sites.devices[site].edge).key for site in members]
+def _watched(masked_day: MaskedDay, session: Session) -> Watched:
+    """Collect each role's data of the step that was approved last."""
+    step, members, validator = session.taken, session.members, masked_day.validator
+    answers = [_require(validator.accepted(step, site)) for site in members]
+    keys = [_require(masked_day.sites.devices[site].edge).key for site in members]
     demand_p, demand_q = (part[session.indices] for part in session.loop.demand)
     return Watched(
         session.iterations,
-        _held(session.report).kind,
+        _require(session.report).kind,
         session.answered,
         demand_p,
         demand_q,
-        tuple(_held(validator.cache.problem(step, site)) for site in members),
+        tuple(_require(validator.cache.problem(step, site)) for site in members),
         tuple(answers),
         tuple(key.recover(answer.values) for key, answer in zip(keys, answers, strict=True)),
     )
 
 
-def _held(value: _Held | None) -> _Held:
+def _require(value: _Held | None) -> _Held:
     if value is None:
         raise InvariantError("violated: where no message is lost, each role has its part of a step")
     return value

@@ -35,7 +35,7 @@ from veilgrid.masked.messages import (
 )
 
 WHOLE_COST_MAX: Final = 4.0
-"""Gaps are relative to the whole cost, but to no more than so many times that of the exchange."""
+"""Gaps are relative to the total cost, capped at this multiple of the substation's cost."""
 
 
 class _CheckedStopRule(StopRule):
@@ -85,12 +85,12 @@ class Session:
 
     @property
     def members(self) -> list[str]:
-        """Sites with a choice that take part, in bus order."""
+        """The flexible sites that take part, in bus order."""
         return [name for name in self.agreement.members if name not in self.excluded]
 
     @property
     def indices(self) -> list[int]:
-        """Their buses."""
+        """The bus indices of the members."""
         return [self.agreement.buses.index(bus_of(name)) for name in self.members]
 
     @property
@@ -100,18 +100,18 @@ class Session:
 
     @property
     def iterations(self) -> int:
-        """Of the coordination so far."""
+        """The number of ADMM iterations so far."""
         return self.loop.iteration
 
     @property
     def dual(self) -> float:
-        """Movement of targets in the last step, currency per per-unit."""
+        """The dual residual of the last step, currency per per-unit."""
         return self.loop.dual
 
     def begin(self, *, asks_tariff: bool, last: ExchangeState | None = None) -> None:
         """Start with the cheapest answers to the tariff, or as earlier versions did.
 
-        ``last`` is where an earlier plan ended; it is taken up after the first answers.
+        ``last`` is where an earlier plan ended; it is applied after the first solutions.
         """
         register, settings = self.public.register, self.public.settings
         members = self.indices
@@ -155,49 +155,49 @@ class Session:
         known = self.fallback_p, self.fallback_q
         self.loop = Loop(coordinator, rule, *known, opening=start, last=last)
 
-    def absorb(self, taken: AnswersReceived) -> None:
+    def absorb(self, received: AnswersReceived) -> None:
         """Apply the solutions of a step and determine the next step."""
-        self.taken = taken.step
-        if taken.kind == VOID:
-            self._without(taken.excluded)
-            self.report = StepReport(taken.step, VOID, tuple(self.members))
+        self.taken = received.step
+        if received.kind == VOID:
+            self._without(received.excluded)
+            self.report = StepReport(received.step, VOID, tuple(self.members))
             return
-        if taken.kind == CHEAPEST:
+        if received.kind == CHEAPEST:
             self.checked.append(self.iterations)
-            self.loop.check(taken.site_gap)
-            self.report = self._report_check(taken.step)
+            self.loop.check(received.site_gap)
+            self.report = self._report_check(received.step)
         else:
-            self._take(taken, *self._recover_demands(taken))
+            self._take(received, *self._recover_demands(received))
         if self.loop.question is None:
             self.status = str(self.loop.status)
 
-    def _recover_demands(self, taken: AnswersReceived) -> tuple[Floats, Floats]:
+    def _recover_demands(self, received: AnswersReceived) -> tuple[Floats, Floats]:
         """Recover the members' net demands with the rows that sites declared."""
         count = self.public.register.interval_count
         demand_p = np.zeros((len(self.members), count))
         demand_q = np.zeros_like(demand_p)
         self.answers, indices = {}, self.indices
         for position, site in enumerate(self.members):
-            masked = floats_of(taken.variables[site], len(self.bids[site].near))
-            invariant(masked is not None, "what was taken was read before")
+            masked = floats_of(received.variables[site], len(self.bids[site].near))
+            invariant(masked is not None, "applied solutions were validated before")
             self.answers[site] = np.asarray(masked)
             demand_p[position], reactive = self.bids[site].demands(self.answers[site])
             uncontrolled = self.fallback_q[indices[position]]
             demand_q[position] = uncontrolled if reactive is None else reactive
         return demand_p, demand_q
 
-    def _take(self, taken: AnswersReceived, demand_p: Floats, demand_q: Floats) -> None:
+    def _take(self, received: AnswersReceived, demand_p: Floats, demand_q: Floats) -> None:
         members, loop, self.answered = self.indices, self.loop, self.loop.offer
-        loop.take(SiteAnswer([], demand_p, demand_q), taken.own_cost)
-        cost = taken.own_cost + loop.rule.exchange_cost(loop.demand[0])
+        loop.take(SiteAnswer([], demand_p, demand_q), received.own_cost)
+        cost = received.own_cost + loop.rule.exchange_cost(loop.demand[0])
         self.history.append(Progress(loop.iteration, loop.primal, loop.dual, cost))
         target = loop.result
         target_p, target_q = target.target_p[members], target.target_q[members]
         off = np.abs(np.concatenate([demand_p - target_p, demand_q - target_q]))
         self.primal = float(off.max(initial=0.0))
         self.report = StepReport(
-            taken.step,
-            taken.kind,
+            received.step,
+            received.kind,
             tuple(self.members),
             octets_of(demand_p),
             octets_of(demand_q),
@@ -206,7 +206,7 @@ class Session:
         )
 
     def _report_check(self, step: int) -> StepReport:
-        """Report a check of the plan; if it ends the day, with all that it is settled by."""
+        """Report a check of the plan; the last one includes the data for the settlement."""
         if self.loop.status is not RunStatus.CONVERGED:
             return StepReport(step, CHEAPEST, tuple(self.members))
         target, demand = self.loop.result, self.loop.demand
@@ -235,17 +235,17 @@ class Session:
             self.loop = self.loop.without(fallen, self.fallback_p, self.fallback_q)
 
     def prices(self, site: str) -> SitePrices:
-        """Return a member's part of the present offer."""
+        """Return a member's current prices and targets."""
         return SitePrices.of(self.loop.offer, self.members.index(site))
 
     def linear(self, site: str) -> Floats:
-        """Return the c' of a member that follows from the present offer."""
+        """Return the c' of a member that follows from the current prices and targets."""
         return self.bids[site].linear(self.kind, self.prices(site))
 
-    def asked(self, step: int, site: str, own: SitePrices) -> tuple[Offered, Tasked]:
+    def asked(self, step: int, site: str, site_prices: SitePrices) -> tuple[Offered, Tasked]:
         """Return the message with a member's prices, and the matching task for the others."""
-        linear = octets_of(self.bids[site].linear(self.kind, own))
-        prices = octets_of(own.price_p), octets_of(own.price_q)
-        targets = octets_of(own.target_p), octets_of(own.target_q)
-        offered = Offered(step, self.kind, site, *prices, *targets, linear, own.power)
-        return offered, self.bids[site].book.tasked(step, self.kind, linear, own.power)
+        linear = octets_of(self.bids[site].linear(self.kind, site_prices))
+        prices = octets_of(site_prices.price_p), octets_of(site_prices.price_q)
+        targets = octets_of(site_prices.target_p), octets_of(site_prices.target_q)
+        offered = Offered(step, self.kind, site, *prices, *targets, linear, site_prices.power)
+        return offered, self.bids[site].book.tasked(step, self.kind, linear, site_prices.power)

@@ -81,9 +81,9 @@ def edge_kernel(
 
 
 def is_bid_sound(site: Site) -> bool:
-    """Whether an edge device passes its owner's bid on: finite, ordered, and possible alone.
+    """Return whether a bid is valid: finite, with ordered bounds, and feasible on its own.
 
-    What devices do uncontrolled must lie within the bounds that the bid names.
+    The uncontrolled set-points must lie within the bid's bounds.
     """
     numbers = (site.quadratic, site.linear, site.load_p, site.load_q, site.uncontrolled)
     if not all(bool(np.isfinite(part).all()) for part in numbers):
@@ -249,7 +249,7 @@ class EdgeDevices:
     # -- steps -----------------------------------------------------------------------------------
 
     def _on_offer(self, offered: Offered) -> list[Effect]:
-        """Announce the c' of an offer, if the edge device comes to the same one."""
+        """Announce the c' of an offer, if the edge device computes the same one."""
         device, view = self.devices.get(offered.site), self.ledger.view
         if device is None or device.edge is None or offered.step < view.iteration:
             return []
@@ -312,7 +312,7 @@ class EdgeDevices:
         return effects
 
     def _recover(self, name: str) -> None:
-        """Recover the set-points of the newest accepted answer; a check of the plan is none."""
+        """Recover the set-points of the newest accepted solution, ignoring optimality checks."""
         device = self.devices[name]
         if device.edge is None or device.settled in (None, device.recovered):
             return
@@ -342,7 +342,7 @@ class EdgeDevices:
     def setpoints(self, name: str) -> Floats | None:
         """Return a site's setpoints, or the uncontrolled ones if it is inflexible or excluded.
 
-        None while its newest accepted answer is not here.
+        The result is None until its newest accepted solution has arrived.
         """
         device = self.devices[name]
         if name in self.ledger.view.excluded or name not in self._seeds:
@@ -363,11 +363,11 @@ class EdgeDevices:
 
 
 def _problem_due(edge: EdgeDevice, offered: Offered) -> MaskedProblem | None:
-    """Return the problem that an edge device makes of an offer, None if that is malformed."""
+    """Return an edge device's problem for the given prices, or None if they are malformed."""
     parts = (offered.price_p, offered.price_q, offered.target_p, offered.target_q)
     read = [floats_of(part, edge.form.site.interval_count) for part in parts]
-    own = [part for part in read if part is not None]
-    if len(own) < len(parts) or abs(offered.power) > IntervalBalance.POWER_MAX:
+    valid = [part for part in read if part is not None]
+    if len(valid) < len(parts) or abs(offered.power) > IntervalBalance.POWER_MAX:
         return None
-    price_p, price_q, target_p, target_q = own
+    price_p, price_q, target_p, target_q = valid
     return edge.task(offered.kind, SitePrices(price_p, price_q, target_p, target_q, offered.power))

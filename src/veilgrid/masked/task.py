@@ -46,7 +46,7 @@ class SolveTask(msgspec.Struct, frozen=True, tag="Task"):
 
     @property
     def digest(self) -> bytes:
-        """Name of the task."""
+        """The digest that identifies the task."""
         return hashlib.sha256(b"masked assignment 1 " + msgspec.msgpack.encode(self)).digest()
 
 
@@ -104,9 +104,9 @@ def assign(problem: MaskedProblem, site: str, iteration: int, kind: str, worker:
     return SolveTask(site=site, iteration=iteration, kind=kind, data=data, worker=worker)
 
 
-def solution_digest(octets: bytes) -> bytes:
+def solution_digest(data: bytes) -> bytes:
     """Return the digest by which a claim identifies a solution."""
-    return hashlib.sha256(b"masked solution 1 " + octets).digest()
+    return hashlib.sha256(b"masked solution 1 " + data).digest()
 
 
 def sign_solution(
@@ -161,9 +161,9 @@ def refusal(
     problem
         The data under the task's digest.
     submission
-        What arrived.
+        The worker's claim and solution.
     verify_key
-        Of the worker that the task is assigned to.
+        The key of the worker that the task is assigned to.
     """
     claim, solution = submission
     if claim.worker != task.worker:
@@ -203,17 +203,17 @@ class Council:
 
     @property
     def quorum(self) -> int:
-        """Verdicts that settle a claim."""
+        """The number of verdicts that decide on a claim."""
         return 2 * self.fault_max + 1
 
     def verdicts(
         self, task: SolveTask, problem: MaskedProblem, submission: WorkerSolution, verify_key: bytes
     ) -> list[Vote]:
         """Collect independent verdicts until a quorum agrees."""
-        given: list[Vote] = []
+        collected: list[Vote] = []
         for name in self.names[: self.quorum]:
             reason = refusal(task, problem, submission, verify_key)
-            given.append(
+            collected.append(
                 Vote(
                     task=submission.claim.task,
                     solution=submission.claim.solution,
@@ -222,10 +222,10 @@ class Council:
                     reason=reason or "",
                 )
             )
-        return given
+        return collected
 
     def outcome(self, verdicts: Sequence[Vote]) -> bool | None:
-        """Count verdicts of different validators: accepted, refused, or ``None`` = not yet."""
+        """Count verdicts of different validators: True, False, or None while undecided."""
         known = {
             verdict.validator: verdict.is_accepted
             for verdict in verdicts
@@ -246,13 +246,13 @@ def with_linear(problem: MaskedProblem, linear: Floats) -> MaskedProblem:
 
 
 _STIFFENED: Final = WeakValueDictionary[tuple[bytes, bytes, int], MaskedProblem]()
-"""What somebody in this process holds already, by what it follows from."""
+"""Scaled problems that exist in this process, keyed by their inputs, so that roles share them."""
 
 
 def scale_penalty(near: MaskedProblem, cheapest: MaskedProblem, power: int) -> MaskedProblem:
     """Return H', G', h' of ``near``, its penalties multiplied by ``BALANCE_FACTOR ** power``.
 
-    The two registered H' differ by the penalties alone, so nothing is registered anew [masked 5].
+    The two registered H' differ by the penalties alone, so nothing is registered again [masked 5].
     Entry by entry it is the same on every processor, and so is its digest.
     """
     key = near.digest, cheapest.digest, power
@@ -268,7 +268,7 @@ def scale_penalty(near: MaskedProblem, cheapest: MaskedProblem, power: int) -> M
 def site_gap_of(sites: Iterable[tuple[MaskedProblem, Floats, Floats]]) -> float:
     """Return the sites' total optimality gap, in currency units [masked 3.3].
 
-    Of each: its problem without penalty, its masked solution in the plan, and the cheapest one.
+    Each site gives its unpenalised problem, its masked solution in the plan, and the cheapest one.
     """
     return sum(
         (

@@ -60,29 +60,29 @@ from veilgrid.signature import Signs
 GAP_ACCEPTED: Final = 5e-4
 EXCESS_ACCEPTED: Final = 1e-6
 PRICE_ACCEPTED: Final = 1e-3
-"""Of the highest tariff: by so much stated prices may differ from recomputed ones."""
+"""The tolerance between stated and recomputed prices, relative to the highest tariff."""
 RESIDUAL_UNIT: Final = 1e-9
 QUEUE_USUAL: Final = 16
-"""So many tasks of one step a worker should do in the usual time."""
+"""The number of tasks of one step that a worker should solve within the base timeout."""
 COLD_FACTOR: Final = 4
-"""So many times longer a worker may take for a problem that it has not solved before."""
+"""The factor on the timeout for a problem that the worker has not solved before."""
 _JUDGED: Final[dict[tuple[SolveTask, bytes, Claim, int, bytes, bytes], bool]] = {}
-"""Recent verdicts by all that they follow from: validators in one process judge the same."""
+"""A cache of recent verdicts, keyed by all their inputs, which validators in one process share."""
 _JUDGED_MAX: Final = 1 << 12
 
 
 def judge_kernel(task: SolveTask, problem: MaskedProblem, solved: Solved, key: bytes) -> bool:
     """Recompute a claim's certificate from masked data; return whether it holds."""
     data = linear_digest(problem.digest, problem.linear)
-    given = task, data, solved.claim, len(solved.variables), solved.digest, key
-    holds = _JUDGED.get(given)
+    cache_key = task, data, solved.claim, len(solved.variables), solved.digest, key
+    holds = _JUDGED.get(cache_key)
     if holds is None:
         solution = solution_of(solved)
         submission = None if solution is None else WorkerSolution(solved.claim, solution)
         holds = submission is not None and refusal(task, problem, submission, key) is None
         if len(_JUDGED) >= _JUDGED_MAX:
             _JUDGED.clear()
-        _JUDGED[given] = holds
+        _JUDGED[cache_key] = holds
     return holds
 
 
@@ -117,15 +117,15 @@ class Validator(DayReplica):
         self._judging: set[tuple[Any, ...]] = set()
         self._payments: dict[str, int] | None = None
         self._touched: set[str] = set()
-        """Sites of whose tasks something became known since it last acted."""
+        """The sites whose tasks have changed since this validator last acted."""
         self._absent: set[str] = set()
-        """Sites that it has said to miss in this step."""
+        """The sites that it has reported as absent in this step."""
         self._excluded_count = 0
 
     def accepted(self, step: int, site: str) -> DenseSolution | None:
-        """Return the solution of a recent task that a quorum accepted, None if it is not here."""
-        held = self._accepted.get((step, site))
-        return None if held is None else solution_of(held)
+        """Return the solution of a recent task that a quorum accepted, or None if it is missing."""
+        stored = self._accepted.get((step, site))
+        return None if stored is None else solution_of(stored)
 
     # -- events ----------------------------------------------------------------------------------
 
@@ -133,7 +133,7 @@ class Validator(DayReplica):
         operator = self.agreement.operator
         match event:
             case TimerFired(name) if name.startswith(("late ", "absent ")):
-                return self._on_patience(name)
+                return self._on_timeout(name)
             case Computed(
                 ("judge", int() as step, str() as site, str() as worker, digest), verdict
             ):
@@ -246,7 +246,7 @@ class Validator(DayReplica):
         return has_problems and not self._missing_solutions(step)
 
     def _missing_solutions(self, step: int) -> list[tuple[int, str]]:
-        """Return whose accepted solutions of a step and of the one before are not here."""
+        """Return the sites with a missing accepted solution of this step or the one before."""
         return [
             (number, site)
             for number in (step - 1, step)
@@ -270,8 +270,8 @@ class Validator(DayReplica):
         for site, task in tasks.items():
             for worker in task.workers:
                 if self._once("late", step, site, worker, task.attempt):
-                    patience = self._patience(step, site, worker)
-                    effects.append(SetTimer(f"late {step} {site} {worker}", patience))
+                    timeout_ns = self._timeout_ns(step, site, worker)
+                    effects.append(SetTimer(f"late {step} {site} {worker}", timeout_ns))
             if not task.accepted:
                 effects += self._judge(step, site, task)
         effects += self._examine()
@@ -282,14 +282,14 @@ class Validator(DayReplica):
     def _vote_again(self, step: int) -> list[Effect]:
         """Vote again, because excluding a site discards all open votes [masked 9.4].
 
-        Of the sites that it misses it names the first; a further exclusion would drop the rest.
+        It reports only the first absent site, since that exclusion would discard the other votes.
         """
         self._judging.clear()
         self._done = {key for key in self._done if key[0] != "late"}
         self._absent -= set(self.view.excluded)
-        return self._on_patience(f"absent {step} {min(self._absent)}") if self._absent else []
+        return self._on_timeout(f"absent {step} {min(self._absent)}") if self._absent else []
 
-    def _patience(self, step: int, site: str, worker: str) -> int:
+    def _timeout_ns(self, step: int, site: str, worker: str) -> int:
         """Return the timeout, which is longer if the worker has new problems or a queue."""
         tasked = self.cache.tasks.get((step, site))
         is_known = tasked is not None and (site, tasked.kind, tasked.power, worker) in self._warm
@@ -309,7 +309,7 @@ class Validator(DayReplica):
         problem = self.cache.problem(step, site)
         if problem is None or linear_digest(problem.digest, problem.linear) != task.problem:
             return []
-        if not self._is_booked(step, site):
+        if not self._matches_bid(step, site):
             return []
         effects: list[Effect] = []
         for worker, digest in open_.items():
@@ -326,8 +326,8 @@ class Validator(DayReplica):
             effects.append(Compute(("judge", *key[:4]), judge_kernel, arguments))
         return effects
 
-    def _is_booked(self, step: int, site: str) -> bool:
-        """Whether a task's H', G', h' are those that the site has bid."""
+    def _matches_bid(self, step: int, site: str) -> bool:
+        """Return whether a task's H', G', h' are those that the site has bid."""
         tasked, book = self.cache.tasks[step, site], self._books.get(site)
         if book is None or book.digest != self.view.bids.get(site):
             return False
@@ -346,7 +346,7 @@ class Validator(DayReplica):
         """Return the verdict on a claim. A dishonest validator overrides this."""
         return is_accepted
 
-    def _on_patience(self, name: str) -> list[Effect]:
+    def _on_timeout(self, name: str) -> list[Effect]:
         """Report the participants that missed the timeout."""
         view, day = self.view, self.agreement.day
         kind, step_text, rest = name.split(" ", 2)
@@ -363,7 +363,7 @@ class Validator(DayReplica):
             task is not None
             and bool(task.workers)
             and self.cache.data_digest(step, rest) == task.problem
-            and self._is_booked(step, rest)
+            and self._matches_bid(step, rest)
         )
         again = SetTimer(name, self.agreement.patience.site_ns)
         if is_there:
@@ -412,7 +412,7 @@ class Validator(DayReplica):
         return []
 
     def _public(self) -> PublicDay:
-        """Return the public day with excluded sites as sites without choice."""
+        """Return the public day with excluded sites as inflexible sites."""
         register = self.public.register
         for site in self.view.excluded:
             register = register.without(self.agreement.buses.index(bus_of(site)))
@@ -451,7 +451,7 @@ class Validator(DayReplica):
         )
 
     def _settles(self, proposal: ProposeSettlement, report: StepReport) -> bool:
-        """Whether payments are those that its owner agreed to, or else prices times demands."""
+        """Return whether the payments are the agreed ones, or else prices times demands."""
         if self._payments is not None:
             return dict(proposal.payments) == self._payments
         due = payments_of(self.public, report)
@@ -511,9 +511,9 @@ def report_kernel(
 def recompute_rent(
     public: PublicDay, price: tuple[Floats, Floats], target: tuple[Floats, Floats], inner: float
 ) -> float | None:
-    """Return the rent at stated prices, currency; None if this network cannot have them.
+    """Return the rent at stated prices, currency; None if they are impossible in this network.
 
-    The network step is done anew at the state that has these targets and prices. Its fixed point
+    The network step is repeated at the state that has these targets and prices. Its fixed point
     is what the operator must have stated. The rent counts the true limits, so what the ``inner``
     distance from them costs is part of the gap.
     """

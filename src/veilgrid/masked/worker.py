@@ -48,11 +48,11 @@ from veilgrid.signature import Signs
 
 _STEPS_KEPT = 3
 _READ: Final = WeakValueDictionary[ProblemData, MaskedProblem]()
-"""Problems that somebody in this process holds, by the message that they were read from."""
+"""Parsed problems in this process, keyed by their message, so that roles share them."""
 
 
 def problem_of(data: ProblemData) -> MaskedProblem | None:
-    """Read H', G', h', None unless they have the digest that they come under."""
+    """Parse H', G', h'; return None unless they match their digest."""
     problem = _READ.get(data) or _read(data)
     if problem is not None:
         _READ[data] = problem
@@ -101,16 +101,16 @@ class ProblemCache:
             self.tasks = {k: t for k, t in self.tasks.items() if k[0] > oldest}
         return True
 
-    def keep(self, data: ProblemData, wanted: frozenset[bytes]) -> None:
+    def keep(self, data: ProblemData, requested: frozenset[bytes]) -> None:
         """Store a requested problem if it matches its digest."""
-        if data.digest in wanted and data.digest not in self.problems:
+        if data.digest in requested and data.digest not in self.problems:
             problem = problem_of(data)
             if problem is not None:
                 self.problems[data.digest] = problem
 
     @property
     def missing(self) -> dict[bytes, str]:
-        """Digests of problems that tasks name and that are not here, with their sites."""
+        """Return the digests of the missing problems that tasks refer to, with their sites."""
         sites_by_digest = {
             digest: task.site for task in self.tasks.values() for digest in task.problems
         }
@@ -119,7 +119,7 @@ class ProblemCache:
         }
 
     def missing_problems(self, tasked: Tasked) -> list[bytes]:
-        """Return the digests of the problems that one task names and that are not here."""
+        """Return the digests of the problems that one task needs and that are missing."""
         return [digest for digest in tasked.problems if digest not in self.problems]
 
     def overdue(self) -> dict[bytes, str]:
@@ -131,12 +131,12 @@ class ProblemCache:
         return {} if is_coming else self.missing
 
     def data_digest(self, step: int, site: str) -> bytes | None:
-        """Return the digest that the site must have announced, None if a part is not here."""
+        """Return the digest that the site must have announced, or None if a part is missing."""
         problem = self.problem(step, site)
         return None if problem is None else linear_digest(problem.digest, problem.linear)
 
     def problem(self, step: int, site: str) -> MaskedProblem | None:
-        """Return the whole problem of a task, None if a part is not here."""
+        """Return the whole problem of a task, or None if a part is missing."""
         tasked = self.tasks.get((step, site))
         base = self._base(tasked) if tasked else None
         if tasked is None or base is None:
@@ -145,7 +145,7 @@ class ProblemCache:
         return None if linear is None else with_linear(base, linear)
 
     def _base(self, tasked: Tasked) -> MaskedProblem | None:
-        """Return H', G', h' under a task's penalties; of each site the last ones are kept."""
+        """Return H', G', h' under a task's penalties; the latest are cached for each site."""
         base, cheapest = self.problems.get(tasked.base), self.problems.get(tasked.cheapest)
         if base is None or not tasked.power:
             return base
@@ -160,7 +160,7 @@ class ProblemCache:
 
 
 def solution_of(solved: Solved) -> DenseSolution | None:
-    """Read a solution as it travelled."""
+    """Parse a solution from its wire form."""
     if len(solved.variables) % 8 or len(solved.multipliers) % 8:
         return None
     return DenseSolution(
@@ -274,7 +274,9 @@ class Worker:
         self._keep(solved)
         readers = [*self.agreement.validators, self.agreement.operator]
         return [
-            Persist(solved),  # Only the digest is on the ledger: whoever promises it, keeps it.
+            Persist(
+                solved
+            ),  # Only the digest is on the ledger: the worker has to store the solution itself.
             *send_all([*readers, self.agreement.groups[bus_of(site)]], solved),
         ]
 

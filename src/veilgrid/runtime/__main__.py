@@ -118,7 +118,7 @@ def measure(tries: int) -> list[dict[str, Any]]:
         ("sign and verify", 1e6 * least(_signature), "us"),
     ]
     return [
-        {"what": what, "value": float(f"{value:.3g}"), "unit": unit} for what, value, unit in rows
+        {"what": label, "value": float(f"{value:.3g}"), "unit": unit} for label, value, unit in rows
     ]
 
 
@@ -127,7 +127,7 @@ def _asyncio(length: int, count: int) -> _transport_workload.TransferCost:
 
 
 def _bulk(
-    what: str,
+    label: str,
     function: Callable[[int, int], _transport_workload.TransferCost],
     length: int,
     count: int,
@@ -138,8 +138,8 @@ def _bulk(
     seconds = min(cost.seconds for cost in costs)
     used = min(cost.processor_seconds for cost in costs)
     return [
-        (what, megabytes / seconds, "MB/s"),
-        (f"{what}: CPU time of both ends", 1e6 * used / megabytes, "us/MB"),
+        (label, megabytes / seconds, "MB/s"),
+        (f"{label}: CPU time of both ends", 1e6 * used / megabytes, "us/MB"),
     ]
 
 

@@ -90,7 +90,7 @@ class Answerer:
         self._task = task
 
     def handle(self, event: Event) -> list[Effect]:
-        """Send a part back."""
+        """Acknowledge a payload."""
         match event:
             case TimerFired("start"):
                 return [Decide(0)]
@@ -110,7 +110,7 @@ class Asker:
         self._payload = memoryview(bytes(task.length))
 
     def handle(self, event: Event) -> list[Effect]:
-        """Send the next part, or decide."""
+        """Send the next payload, or finish."""
         number = event.message.round if isinstance(event, Received) else 0
         if number == self._task.rounds:
             return [Decide(number)]
@@ -152,8 +152,8 @@ class TransferCost(NamedTuple):
     processor_seconds: float
 
 
-def asyncio_cost(octets: int, chunk: int) -> TransferCost:
-    """Measure the cost of transferring ``octets`` bytes with asyncio's TLS streams."""
+def asyncio_cost(length: int, chunk: int) -> TransferCost:
+    """Measure the cost of transferring ``length`` bytes with asyncio's TLS streams."""
     with tempfile.TemporaryDirectory() as folder:
         credentials = Authority.create().issue(Path(folder), ANSWERER, "peer")
         command = [
@@ -165,12 +165,14 @@ def asyncio_cost(octets: int, chunk: int) -> TransferCost:
         with subprocess.Popen(command, stdout=subprocess.PIPE) as sink:  # noqa: S603
             invariant(sink.stdout is not None, "the sink's output is a pipe")
             port = int(sink.stdout.readline())  # type: ignore[union-attr]
-            sender_cost = asyncio.run(_pour(credentials.client_context(), port, octets, chunk))
+            sender_cost = asyncio.run(
+                _send_stream(credentials.client_context(), port, length, chunk)
+            )
             sink_seconds = float(sink.stdout.readline())  # type: ignore[union-attr]
     return TransferCost(sender_cost.seconds, sender_cost.processor_seconds + sink_seconds)
 
 
-async def _pour(context: ssl.SSLContext, port: int, data: int, chunk: int) -> TransferCost:
+async def _send_stream(context: ssl.SSLContext, port: int, data: int, chunk: int) -> TransferCost:
     reader, writer = await asyncio.open_connection(
         "127.0.0.1", port, ssl=context, server_hostname=""
     )
@@ -187,7 +189,7 @@ async def _pour(context: ssl.SSLContext, port: int, data: int, chunk: int) -> Tr
 
 
 def asyncio_sink() -> None:
-    """Be the receiving process of :func:`asyncio_cost`; print its port, then its cost."""
+    """Run the receiving process of :func:`asyncio_cost`; print its port, then its cost."""
     folder = Path(sys.argv[1])
     credentials = Credentials(
         folder / f"{ANSWERER}.pem", folder / f"{ANSWERER}.key", folder / f"{ANSWERER}.ca.pem"

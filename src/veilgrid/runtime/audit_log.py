@@ -78,7 +78,7 @@ class AuditLog:
         Raises
         ------
         AuditUnwritable
-            The alarm was raised already.
+            The line cannot be written; the alarm has been called.
         """
         entry = {"index": self._count, "time_ns": self._now_ns(), "kind": kind, **fields}
         text = json.dumps(entry, sort_keys=True, separators=(",", ":"))
@@ -111,7 +111,7 @@ def _cut_torn(path: Path) -> None:
 
 
 def read_audit(path: Path) -> tuple[bytes, int]:
-    """Check the chain of the audit log at ``path``; return its head and how many lines it has.
+    """Check the chain of the audit log at ``path``; return its head and its number of lines.
 
     Raises
     ------

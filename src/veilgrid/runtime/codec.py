@@ -23,7 +23,7 @@ VERSION: Final = 1
 HEADER: Final = struct.Struct(">IBBQQ")
 HEADER_LENGTH: Final = HEADER.size
 FRAME_LENGTH_MAX: Final = 256 << 20
-"""Default bound of one frame, header included."""
+"""The default size limit of one frame, header included."""
 
 HELLO: Final = 1
 DATA: Final = 2
@@ -89,7 +89,7 @@ class Codec:
         Raises
         ------
         MalformedFrame
-            The bytes are no registered message. The text repeats nothing of what was sent.
+            The bytes are not a registered message. The text repeats nothing of what was sent.
         """
         try:
             return self._decode(body)
@@ -139,13 +139,13 @@ class FrameReader:
         self._header = (0, 0, 0)
 
     def buffer(self) -> memoryview:
-        """Return where the next bytes belong; never empty."""
+        """Return the buffer for the next bytes, which is never empty."""
         if self._body is not None:
             return memoryview(self._body)[self._filled :]
         return self._view[self._fill :]
 
     def advance(self, count: int) -> list[Frame]:
-        """Take note of ``count`` bytes written to :meth:`buffer`; return complete frames.
+        """Consume ``count`` bytes written to :meth:`buffer`; return complete frames.
 
         Raises
         ------

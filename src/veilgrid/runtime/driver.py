@@ -53,7 +53,7 @@ class Transport(Protocol):
         ...
 
     def acknowledge(self, peer: NodeId, receipt: tuple[bytes, int]) -> None:
-        """Take note that the step of a received message is carried out."""
+        """Acknowledge a received message whose step is complete."""
         ...
 
     def pause(self) -> None:
@@ -61,7 +61,7 @@ class Transport(Protocol):
         ...
 
     def resume(self) -> None:
-        """Deliver again."""
+        """Resume delivering."""
         ...
 
 
@@ -74,7 +74,7 @@ class _Done:
         self.peer, self.receipt = peer, receipt
 
 
-def refuse_seeded(what: str, owner: object) -> None:
+def refuse_seeded(subject: str, owner: object) -> None:
     """Raise :class:`SetupError` if ``owner`` is or holds a deterministic source of randomness.
 
     A simulation may replay; a real node whose randomness can be replayed has no secrets.
@@ -83,7 +83,7 @@ def refuse_seeded(what: str, owner: object) -> None:
     attributes += [getattr(owner, name, None) for name in getattr(type(owner), "__slots__", ())]
     if any(getattr(value, "is_deterministic", False) is True for value in attributes):
         raise SetupError(
-            f"{what} was given seeded randomness, which is for simulations; "
+            f"{subject} was given seeded randomness, which is for simulations; "
             "pass SystemRandomness() to a real process"
         )
 
@@ -138,7 +138,7 @@ class Driver:
     # -- events ----------------------------------------------------------------------------------
 
     def start(self) -> None:
-        """Let the machine begin."""
+        """Start the machine."""
         self.post(TimerFired(START))
 
     def post(self, event: Event) -> None:
@@ -181,7 +181,7 @@ class Driver:
                 if type(outbox[0]) is Persist:
                     self._sync()
                 else:
-                    self._carry_out(outbox.popleft())
+                    self._execute(outbox.popleft())
             if self._is_syncing or not self._inbox:
                 break
             self._step(self._inbox.popleft(), None)
@@ -191,7 +191,7 @@ class Driver:
             self._is_paused = is_behind
             (self._network.pause if is_behind else self._network.resume)()
 
-    def _carry_out(self, effect: Effect | _Done) -> None:
+    def _execute(self, effect: Effect | _Done) -> None:
         kind = type(effect)
         if kind is Send:
             if effect.to == self.me:  # type: ignore[union-attr]
@@ -270,7 +270,9 @@ class Driver:
         self.post(Computed(effect.job, done.result()))
 
     def _call_back(self, function: Callable[..., None], *arguments: Any) -> None:
-        with contextlib.suppress(RuntimeError):  # The loop is closed: nobody waits any more.
+        with contextlib.suppress(
+            RuntimeError
+        ):  # The loop is closed: the result is no longer needed.
             self._loop.call_soon_threadsafe(function, *arguments)
 
     # -- the end ---------------------------------------------------------------------------------
@@ -307,21 +309,21 @@ def run_guarded(main: Coroutine[Any, Any, int]) -> int:
     """Run a process to its end and return its exit code: the top level of every node.
 
     A bug ends with 70, a known error with its own code. What is printed never holds a value that
-    the process worked on: known errors speak for themselves, others show type and place only.
+    the process worked on: known errors print their message, others only type and location.
     """
     try:
         return asyncio.run(main)
     except InvariantError as error:
-        print(f"bug: {error}\n{_places(error)}", file=sys.stderr)
+        print(f"bug: {error}\n{_locations(error)}", file=sys.stderr)
         return EXIT_BUG
     except VeilgridError as error:
         print(f"error: {error}", file=sys.stderr)
         return error.exit_code
     except Exception as error:  # noqa: BLE001 - the top level
-        print(f"bug: {type(error).__name__}\n{_places(error)}", file=sys.stderr)
+        print(f"bug: {type(error).__name__}\n{_locations(error)}", file=sys.stderr)
         return EXIT_BUG
 
 
-def _places(error: BaseException) -> str:
+def _locations(error: BaseException) -> str:
     frames = traceback.extract_tb(error.__traceback__)
     return "\n".join(f"  {frame.filename}:{frame.lineno} in {frame.name}" for frame in frames)

@@ -14,14 +14,14 @@ _M_TRIM_THRESHOLD: Final = -1
 _M_MMAP_THRESHOLD: Final = -3
 
 _YOUNG_MAX: Final = 20_000
-"""New objects between collections. At Python's 700, imports spend much of their time in them."""
+"""The allocations between collections. Python's default of 700 slows imports down."""
 
 
 @cache
 def tune() -> None:
-    """Collect garbage less often, and keep freed arrays: new ones are not pages to clear first."""
+    """Collect garbage less often, and reuse freed memory instead of requesting new pages."""
     gc.set_threshold(_YOUNG_MAX)
-    atexit.register(gc.freeze)  # Nothing has to be collected of a process that ends.
+    atexit.register(gc.freeze)  # Skip the final collection at exit.
     mallopt = getattr(ctypes.CDLL(None), "mallopt", None) if sys.platform == "linux" else None
     if mallopt is not None:
         mallopt(_M_MMAP_THRESHOLD, 32 << 20)

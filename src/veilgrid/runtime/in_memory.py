@@ -106,7 +106,7 @@ class InMemory:
         Raises
         ------
         RunAborted
-            It is not reached in ``step_max`` events, or nothing is left to do.
+            The condition does not hold after ``step_max`` events, or nothing is left to do.
         """
         for _ in range(step_max):
             if is_reached():
@@ -134,7 +134,7 @@ class InMemory:
             self._watch()
 
     def _compute(self) -> bool:
-        """Do the computations that wait; return whether there were any."""
+        """Run the pending computations; return whether there were any."""
         if self._pool is None or not self._jobs:
             return False
         jobs, self._jobs = self._jobs, []

@@ -11,9 +11,9 @@ block before it, so blocks can be neither exchanged nor dropped. The next block 
 the one before is durable. Therefore a damaged block with no later block is a torn tail and is cut;
 a damaged block with a later one was durable once, and the journal is corrupt.
 
-What is read on opening may be in the system's cache only: the process before was killed ahead of
-its sync, or the sync failed, after which the system takes pages for written that are not. So
-everything that is trusted is written anew and synced first.
+The data read on opening may exist only in the page cache: the previous process was killed before
+its sync, or the sync failed, after which the kernel treats unwritten pages as clean. Therefore
+everything that is trusted is rewritten and synced first.
 """
 
 import hashlib
@@ -27,6 +27,7 @@ from typing import Any, Final
 import msgspec
 
 from veilgrid.errors import JournalCorrupt, SetupError, invariant
+from veilgrid.files import sync_folder
 from veilgrid.runtime.codec import Codec, MalformedFrame
 from veilgrid.runtime.posix import require_posix, try_lock
 from veilgrid.secret import Secret
@@ -73,7 +74,7 @@ class Journal:
         Parameters
         ----------
         path
-            Its folder is made if need be; the file is readable by its owner only.
+            The file. Its folder is created if necessary; the file is readable by its owner only.
         codec
             The records' types.
         key : 32 bytes
@@ -119,12 +120,12 @@ class Journal:
     def write(self, bodies: list[bytes], erased: tuple[type, ...] = ()) -> None:
         """Write one block and return when it is durable; never two calls at a time.
 
-        Of ``erased`` kinds the file then holds no record.
+        Afterwards the file holds no record of the ``erased`` types.
 
         Raises
         ------
         SetupError
-            The disk refused. The journal takes nothing more, because what the file now holds is
+            The write failed. The journal accepts nothing more, because what the file now holds is
             unknown; reopen it.
         """
         invariant(not self._is_broken, "a journal that failed once is reopened before use")
@@ -167,7 +168,7 @@ class Journal:
             fresh.append(record)
         fresh.sync()
         fresh_path.replace(self.path)
-        _sync_folder(self.path.parent)
+        sync_folder(self.path.parent)
         os.close(self._descriptor)
         self._descriptor, self._salt = fresh._descriptor, fresh._salt
         self._sequence, self._previous = fresh._sequence, fresh._previous
@@ -197,7 +198,7 @@ class Journal:
         while offset < len(data):
             body, check, expected = self._cut_block(data, offset)
             if body is None:
-                self._judge(data, offset, expected, check)
+                self._require_torn_tail(data, offset, expected, check)
                 self.cut = len(data) - offset
                 break
             records += self._open(body, offset, check)
@@ -212,12 +213,12 @@ class Journal:
         self._make_durable(_MAGIC + self._salt + self._key_check())
 
     def _make_durable(self, data: bytes) -> None:
-        """Make these the file's contents; over the same bytes a power cut changes nothing."""
+        """Rewrite and sync the file's contents. The bytes are the same, so a crash is harmless."""
         os.ftruncate(self._descriptor, len(data))
         os.lseek(self._descriptor, 0, os.SEEK_SET)
         _write_all(self._descriptor, data)
         os.fsync(self._descriptor)
-        _sync_folder(self.path.parent)
+        sync_folder(self.path.parent)
 
     def _cut_block(self, data: bytes, offset: int) -> tuple[bytes | None, bytes, bytes]:
         """Return (body or None if damaged, check found, check expected)."""
@@ -239,7 +240,7 @@ class Journal:
             return None
         return sequence, length, check
 
-    def _judge(self, data: bytes, offset: int, expected: bytes, actual: bytes) -> None:
+    def _require_torn_tail(self, data: bytes, offset: int, expected: bytes, actual: bytes) -> None:
         """Raise unless the damage at ``offset`` is a torn tail: no later block was begun."""
         position = data.find(_MARKER, offset)
         while position != -1:
@@ -313,11 +314,3 @@ def _write_all(descriptor: int, data: bytes) -> None:
     view = memoryview(data)
     while view:
         view = view[os.write(descriptor, view) :]
-
-
-def _sync_folder(folder: Path) -> None:
-    descriptor = os.open(folder, os.O_RDONLY)
-    try:
-        os.fsync(descriptor)
-    finally:
-        os.close(descriptor)

@@ -29,7 +29,7 @@ _NOBODY: Final = bytes(16)
 
 
 Receipt = tuple[bytes, int]
-"""Which incarnation of the peer, and which of its frames: what an acknowledgement refers to."""
+"""The peer's incarnation and a frame's sequence number, to which an acknowledgement refers."""
 
 
 class Run(msgspec.Struct, frozen=True, array_like=True):
@@ -85,7 +85,7 @@ class Bucket:
         return max(0.0, -self._level / self._rate)
 
     def admits(self, now: float) -> bool:
-        """Take one token if there is one; asking in vain costs nothing."""
+        """Take a token if one is available; a failed attempt costs nothing."""
         self.take(0, now)
         if self._level < 1:
             return False
@@ -126,7 +126,7 @@ class Link:
         self.last_acknowledged = 0  # Last acknowledgement that was written.
         self.has_timer = False  # An acknowledgement leaves soon.
         self.failure: TransportError | None = None
-        self.clock_ahead_s = 0.0  # Of ours, when the peer last said hello.
+        self.clock_ahead_s = 0.0  # Relative to our clock, at the peer's last hello.
 
     @property
     def has_unsent(self) -> bool:
@@ -242,11 +242,11 @@ class Owner(Protocol):
     after_reading: Callable[[], None]
 
     def adopt(self, connection: Connection, hello: Hello) -> None:
-        """Give the link of a peer that said hello its new connection."""
+        """Attach a connection to the link of its peer, whose hello has arrived."""
         ...
 
     def lost(self, connection: Connection, reason: str, failure: TransportError | None) -> None:
-        """Take note that a connection is closed."""
+        """Handle a closed connection."""
         ...
 
 
@@ -406,7 +406,7 @@ class Connection:
             self.write()
 
     def beat(self) -> None:
-        """Show that we live, unless the peer is not reading anyway."""
+        """Send a heartbeat, unless the peer is not reading anyway."""
         if self.link is not None and not self._chunks:
             self.post(wire.HEARTBEAT)
 
@@ -471,7 +471,7 @@ class Connection:
         return True
 
     def close(self, reason: str, failure: TransportError | None = None) -> None:
-        """Give the socket back; the link lives on."""
+        """Close the socket; the link remains."""
         if self.is_closed:
             return
         self.is_closed = True

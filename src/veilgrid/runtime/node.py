@@ -1,11 +1,11 @@
 """One process of a deployment: its links, state machine, journal and audit log [runtime 7].
 
-    member = Member(me, codec=..., credentials=..., build=..., on_decide=print, journal=journal)
-    member.listen(host, port)
-    member.update_peers(peers)
-    await member.connected(60)
-    member.build()
-    await member.run()
+    node = NodeProcess(me, codec=..., credentials=..., build=..., on_decide=print, journal=journal)
+    node.listen(host, port)
+    node.update_peers(peers)
+    await node.connected(60)
+    node.build()
+    await node.run()
 
 ``run_guarded(main())`` around it turns errors into exit codes.
 """
@@ -35,12 +35,12 @@ _EARLY_MAX: Final = 10_000
 _DRAIN_S: Final = 2.0
 
 _DECIDED_S: Final = 0.25
-"""Outcomes that follow a line of the audit log so closely share it."""
+"""Outcomes within this time share one line of the audit log."""
 
 _log = logging.getLogger("veilgrid.node.audit")
 
 Build = Callable[[Sequence[Any]], Machine]
-"""Make the machine from what its journal holds, oldest record first."""
+"""A function that builds the machine from its journal's records, oldest first."""
 
 
 class NodeProcess:
@@ -115,7 +115,7 @@ class NodeProcess:
         return self._endpoint.listen(host, port)
 
     def update_peers(self, peers: Iterable[Peer]) -> None:
-        """Take a new directory."""
+        """Apply a new list of peers."""
         self._endpoint.update_peers(peers)
 
     async def connected(self, timeout_s: float, among: Iterable[NodeId] | None = None) -> None:
@@ -129,22 +129,22 @@ class NodeProcess:
 
     @property
     def failures(self) -> dict[NodeId, TransportError | None]:
-        """Why each missing peer is not connected, as far as that is known."""
+        """The reason why each missing peer is not connected, if it is known."""
         return self._endpoint.failures()
 
     @property
     def peer_count(self) -> int:
-        """How many peers the directory names that can be connected."""
+        """The number of peers in the directory."""
         return self._endpoint.peer_count
 
     @property
     def silences_s(self) -> dict[NodeId, float]:
-        """How long each connected peer has sent nothing, not even a heartbeat."""
+        """The time since each connected peer last sent anything, heartbeats included."""
         return self._endpoint.silences_s()
 
     @property
     def clocks_ahead_s(self) -> dict[NodeId, float]:
-        """By how much each connected peer's clock was ahead of ours when it said hello."""
+        """The offset of each connected peer's clock from ours, measured at its hello."""
         return self._endpoint.clocks_ahead_s()
 
     @property
@@ -153,7 +153,7 @@ class NodeProcess:
         return self._record_count
 
     def build(self) -> None:
-        """Make the machine. This may compile or read much, so it comes before the start."""
+        """Build the machine. This may compile kernels, so it is separate from the start."""
         invariant(self._driver is None, "a machine is built once")
         records = self._journal.records if self._journal is not None else ()
         self._driver = Driver(
@@ -168,7 +168,7 @@ class NodeProcess:
 
     @property
     def is_built(self) -> bool:
-        """The machine is there and can start."""
+        """True once the machine has been built."""
         return self._driver is not None
 
     # -- while it runs ---------------------------------------------------------------------------
@@ -176,7 +176,7 @@ class NodeProcess:
     async def run(self, stop_signals: Iterable[signal.Signals] = (signal.SIGTERM,)) -> None:
         """Start the machine and drive it until :meth:`stop`, a stop signal, or an error.
 
-        SIGHUP takes up new keys.
+        SIGHUP reloads the keys.
         """
         driver = self._built()
         self._is_started = True
@@ -263,7 +263,7 @@ class NodeProcess:
     def _watch_signals(self, stop_signals: Iterable[signal.Signals]) -> None:
         loop = asyncio.get_running_loop()
         stopping: set[asyncio.Task[None]] = set()
-        # Outside the main thread nobody sends us signals.
+        # Only the main thread receives signals.
         with contextlib.suppress(RuntimeError, ValueError):
             for number in stop_signals:
                 loop.add_signal_handler(number, lambda: stopping.add(loop.create_task(self.stop())))
@@ -273,7 +273,7 @@ class NodeProcess:
 def spare_collections() -> None:
     """Exempt existing objects from garbage collection, and collect less often.
 
-    Modules and kernels stay, so looking at them is in vain. What machines drop is gone without.
+    Modules and kernels are never freed, and reference counting frees what machines discard.
     """
     gc.freeze()
     gc.set_threshold(20_000, 10, 10)
@@ -289,12 +289,12 @@ async def until_fatal(main: Coroutine[Any, Any, int]) -> int:
     loop = asyncio.get_running_loop()
     fatal: asyncio.Future[int] = loop.create_future()
 
-    def give_up(_: asyncio.AbstractEventLoop, context: dict[str, Any]) -> None:
+    def on_loop_error(_: asyncio.AbstractEventLoop, context: dict[str, Any]) -> None:
         if not fatal.done():
             claim = "violated: callbacks of the event loop do not fail"
             fatal.set_exception(context.get("exception") or InvariantError(claim))
 
-    loop.set_exception_handler(give_up)
+    loop.set_exception_handler(on_loop_error)
     task = loop.create_task(main)
     try:
         await asyncio.wait({task, fatal}, return_when=asyncio.FIRST_COMPLETED)

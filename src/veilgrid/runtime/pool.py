@@ -25,10 +25,10 @@ Piece = TypeVar("Piece")
 Result = TypeVar("Result")
 
 TRIES: Final = 3
-"""So often a piece is begun whose process ends; after that the piece itself is taken to be why."""
+"""The number of attempts at a piece whose process dies; then the piece is blamed."""
 
 _AHEAD: Final = 2
-"""Pieces that a cluster has for each thread of a worker, so that none waits for the next one."""
+"""The number of pieces submitted per worker thread of a cluster, so that no thread is idle."""
 
 _CONNECT_S: Final = 10
 _POLL_S: Final = 0.5
@@ -39,14 +39,14 @@ _WAIT_S: Final = 30.0
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Workers:
-    """Where the work runs.
+    """The processes or the cluster on which the work runs.
 
     Attributes
     ----------
     jobs
-        Processes of this machine; 1: this process itself.
+        The number of local processes; with 1, the work runs in this process.
     cluster
-        Address of a Dask scheduler, which then stands in for processes of this machine.
+        Address of a Dask scheduler, which replaces the local processes.
     modules
         Files of modules that are not installed where a cluster's workers run; they are sent there
         and imported in this order.
@@ -64,9 +64,9 @@ class JobResult(Generic[Result]):
     Attributes
     ----------
     result
-        Of the function; None if there is none.
+        The function's result, or None.
     fault
-        Why there is no result; empty if there is one.
+        The reason why there is no result; empty if there is one.
     """
 
     name: str
@@ -79,7 +79,7 @@ def each(
 ) -> Iterator[JobResult[Result]]:
     """Yield the result of the function for each named piece as soon as it is ready.
 
-    Function and pieces cross processes, so the function stands in a module and pieces are data.
+    The function must be importable and the pieces plain data, because both cross processes.
     Pieces are taken from their iterable as workers become free.
 
     Raises
@@ -93,9 +93,9 @@ def each(
         yield from _on_cluster(function, pieces, workers.cluster, workers.modules)
     elif workers.jobs == 1:
         for name, piece in pieces:
-            yield _tried(function, name, piece)
+            yield _run_piece(function, name, piece)
     else:
-        yield from _by_processes(function, pieces, workers.jobs)
+        yield from _in_processes(function, pieces, workers.jobs)
 
 
 def check_workers(workers: Workers) -> None:
@@ -104,7 +104,7 @@ def check_workers(workers: Workers) -> None:
     Raises
     ------
     InputError
-        All findings at once.
+        The options are invalid; the error lists every problem.
     """
     findings = []
     if workers.jobs < 1:
@@ -116,8 +116,8 @@ def check_workers(workers: Workers) -> None:
         raise InputError(findings)
 
 
-def _tried(function: Callable[[Piece], Result], name: str, piece: Piece) -> JobResult[Result]:
-    """Return the result of one piece, or its fault: nothing but a lost process raises."""
+def _run_piece(function: Callable[[Piece], Result], name: str, piece: Piece) -> JobResult[Result]:
+    """Return the result of one piece, or the description of its exception."""
     try:
         return JobResult(name, function(piece))
     except InputError as error:
@@ -131,49 +131,49 @@ def _tried(function: Callable[[Piece], Result], name: str, piece: Piece) -> JobR
 # -- processes of this machine ---------------------------------------------------------------------
 
 
-def _by_processes(
+def _in_processes(
     function: Callable[[Piece], Result], pieces: Iterable[tuple[str, Piece]], jobs: int
 ) -> Iterator[JobResult[Result]]:
-    """Keep ``jobs`` processes busy; when one ends early, go on with others.
+    """Keep ``jobs`` processes busy; when one ends early, continue with new ones.
 
     A pool does not say whose process ended: all pieces under way then are computed again, one by
     one, so that only the piece at fault is given up.
     """
     waiting, is_whole = iter(pieces), False
     while not is_whole:
-        lost = yield from _pooled(function, waiting, jobs)
+        lost = yield from _run_pool(function, waiting, jobs)
         is_whole = not lost
         for name, piece in lost:
             for _ in range(TRIES - 1):
-                if not (yield from _pooled(function, iter([(name, piece)]), 1)):
+                if not (yield from _run_pool(function, iter([(name, piece)]), 1)):
                     break
             else:
                 yield JobResult(name, None, f"its process ended {TRIES} times before it was done")
 
 
-def _pooled(
+def _run_pool(
     function: Callable[[Piece], Result], pieces: Iterator[tuple[str, Piece]], width: int
 ) -> Generator[JobResult[Result], None, list[tuple[str, Piece]]]:
-    """Yield results until no piece is left or a process ends; return what was under way then."""
+    """Yield results until no piece is left or a process ends; return the unfinished pieces."""
     under_way: dict[Future[JobResult[Result]], tuple[str, Piece]] = {}
     lost: list[tuple[str, Piece]] = []
     with ProcessPoolExecutor(width, get_context("spawn"), _use_one_processor) as pool:
         while not lost:
             for name, piece in islice(pieces, width - len(under_way)):
                 try:
-                    under_way[pool.submit(_tried, function, name, piece)] = name, piece
+                    under_way[pool.submit(_run_piece, function, name, piece)] = name, piece
                 except BrokenProcessPool:
                     lost.append((name, piece))
             if not under_way:
                 break
             for future in wait(under_way, return_when=FIRST_COMPLETED).done:
-                own = under_way.pop(future)
+                named_piece = under_way.pop(future)
                 try:
                     yield future.result()
                 except BrokenProcessPool:
-                    lost.append(own)
+                    lost.append(named_piece)
                 except Exception as error:  # noqa: BLE001 - what cannot cross processes
-                    yield JobResult(own[0], None, f"{type(error).__name__}: {error}")
+                    yield JobResult(named_piece[0], None, f"{type(error).__name__}: {error}")
         lost += under_way.values()
     return lost
 
@@ -215,7 +215,7 @@ def _on_cluster(
 
 
 class _ClusterRun:
-    """Keeps a cluster busy, and notices when it has no workers or its scheduler is gone."""
+    """A run that keeps a cluster busy, and notices the loss of its workers or its scheduler."""
 
     def __init__(self, client: Any, address: str) -> None:
         self._client, self._address = client, address
@@ -234,7 +234,9 @@ class _ClusterRun:
         while True:
             width = _AHEAD * max(self._thread_count(), 1)
             for name, piece in islice(pieces, max(width - len(running), 0)):
-                future = self._ask(self._client.submit, _tried, function, name, piece, pure=False)
+                future = self._ask(
+                    self._client.submit, _run_piece, function, name, piece, pure=False
+                )
                 running[future.key] = name, future
                 future.add_done_callback(finished.put)
             if not running:

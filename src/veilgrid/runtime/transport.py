@@ -35,8 +35,8 @@ from veilgrid.errors import (
 from veilgrid.machine import NodeId
 from veilgrid.pki import Credentials, Identity, identity_of, public_key_of
 from veilgrid.runtime import codec as wire
+from veilgrid.runtime.handshake import AcceptLimiter, open_socket, tls_handshake
 from veilgrid.runtime.link import (
-    Bucket,
     Connection,
     Deliver,
     Hello,
@@ -50,10 +50,9 @@ from veilgrid.signature import Signs, verify
 
 _log = logging.getLogger("veilgrid.runtime.transport")
 _jitter = random.SystemRandom()
-_ADDRESSES_MAX: Final = 4096
 _KEY_PROOF_DOMAIN: Final = "runtime/1/tls-key"
 CLOCK_DIFFERENCE_S: Final = 10.0
-"""A peer's clock that differs so much is mentioned."""
+"""The offset from which a peer's clock is reported."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -76,11 +75,6 @@ class Peer:
     host: str = "127.0.0.1"
     port: int | None = None
     verify_key: bytes = b""
-
-
-def _settle(waiter: "asyncio.Future[None]") -> None:
-    if not waiter.done():
-        waiter.set_result(None)
 
 
 @dataclass(slots=True)
@@ -119,7 +113,7 @@ class Endpoint:
     guest_roles
         Roles admitted without being in the directory; they must dial.
     audit
-        Told who connected, who was refused and why a connection ended;
+        Called for each connection, rejection and disconnection;
         :meth:`veilgrid.runtime.audit_log.AuditLog.write` fits.
     run
         The run that this process takes part in. Peers in another run are rejected.
@@ -153,7 +147,7 @@ class Endpoint:
         self.clock = time.time
         self.after_reading: Callable[[], None] = lambda: None
         self._audit = audit or _no_audit
-        self._kept = self.now()
+        self._last_heartbeat_s = self.now()
         self.port: int | None = None
         self._incarnation = secrets.token_bytes(16)
         self._guest_roles = guest_roles
@@ -163,7 +157,7 @@ class Endpoint:
         self._diallers: dict[NodeId, _Dialler] = {}
         self._connections: set[Connection] = set()
         self._handshakes: dict[asyncio.Task[None], socket.socket] = {}
-        self._accept_buckets: dict[str, Bucket] = {}
+        self._accept_limiter = AcceptLimiter(self.limits.accept_per_s, self.limits.accept_burst)
         self._listener: socket.socket | None = None
         self._dirty: set[Link] = set()
         self._changed = asyncio.Event()
@@ -171,7 +165,7 @@ class Endpoint:
         self._server_context = credentials.server_context()
         self._client_context = credentials.client_context()
         self._key_proof = self._prove_key(credentials)
-        self._keeper = self.loop.call_later(self.limits.heartbeat_s, self._keep)
+        self._heartbeat_timer = self.loop.call_later(self.limits.heartbeat_s, self._heartbeat)
         self.update_peers(peers)
 
     # -- set up ----------------------------------------------------------------------------------
@@ -195,10 +189,10 @@ class Endpoint:
         self.port = int(listener.getsockname()[1])
         for node in [node for node in self._diallers if not self._dials(self._peers[node])]:
             self._diallers.pop(node).task.cancel()  # If both dialled, they would displace links.
-        self._open()
+        self._start_accepting()
         return self.port
 
-    def _open(self) -> None:
+    def _start_accepting(self) -> None:
         """Start accepting once peers are expected. Until then, they wait in the backlog."""
         if self._listener is not None and (self._peers or self._guest_roles):
             self.loop.add_reader(self._listener.fileno(), self._accept)
@@ -222,7 +216,7 @@ class Endpoint:
             else:
                 self._diallers[node] = _Dialler(self.loop.create_task(self._dial(node)))
         self._peers = directory
-        self._open()
+        self._start_accepting()
 
     def _dials(self, peer: Peer) -> bool:
         if peer.port is None:
@@ -275,7 +269,7 @@ class Endpoint:
 
     @property
     def peer_count(self) -> int:
-        """How many peers the directory has."""
+        """The number of peers in the directory."""
         return len(self._peers)
 
     def failures(self) -> dict[NodeId, TransportError | None]:
@@ -373,9 +367,9 @@ class Endpoint:
             connection.resume("driver")
 
     async def close(self) -> None:
-        """Say goodbye, close every socket, end every task."""
+        """Send a goodbye to each peer, close every socket and cancel every task."""
         self._is_closing = True
-        self._keeper.cancel()
+        self._heartbeat_timer.cancel()
         if self._listener is not None:
             self.loop.remove_reader(self._listener.fileno())
             self._listener.close()
@@ -399,13 +393,13 @@ class Endpoint:
             except OSError:
                 return
             if (
-                not self._may_come(address[0])
+                not self._accept_limiter.admits(address[0], self.now())
                 or len(self._handshakes) >= self.limits.handshakes_max
             ):
                 self.metrics.refused += 1
                 sock.close()
                 continue
-            task = self.loop.create_task(self._welcome(sock))
+            task = self.loop.create_task(self._admit_incoming(sock))
             self._handshakes[task] = sock
             task.add_done_callback(self._end_handshake)
 
@@ -413,23 +407,10 @@ class Endpoint:
         """Close the socket of a task that was cancelled before it began; else TLS has taken it."""
         self._handshakes.pop(task).close()
 
-    def _may_come(self, address: str) -> bool:
-        """Return whether ``address`` may connect once more now."""
-        now, buckets = self.now(), self._accept_buckets
-        if address not in buckets:
-            if len(buckets) >= _ADDRESSES_MAX:
-                active = {
-                    host: bucket for host, bucket in buckets.items() if not bucket.is_full(now)
-                }
-                self._accept_buckets = buckets = active
-            if len(buckets) >= _ADDRESSES_MAX:
-                return False
-            buckets[address] = Bucket(self.limits.accept_per_s, self.limits.accept_burst, now)
-        return buckets[address].admits(now)
-
-    async def _welcome(self, sock: socket.socket) -> None:
+    async def _admit_incoming(self, sock: socket.socket) -> None:
         try:
-            secured = await self._handshake(sock, self._server_context, is_server=True)
+            timeout_s = self.limits.handshake_timeout_s
+            secured = await tls_handshake(sock, self._server_context, timeout_s, is_server=True)
             try:
                 identity = identity_of(secured.getpeercert())
                 self._admit(identity)
@@ -447,7 +428,7 @@ class Endpoint:
         self._connect(secured, identity)
 
     def _admit(self, identity: Identity) -> None:
-        """Raise :class:`HandshakeFailed` unless the holder may talk to us."""
+        """Raise :class:`HandshakeFailed` unless the certificate's holder may connect."""
         node, peer = identity.node, self._peers.get(identity.node)
         if peer is None:
             if identity.role not in self._guest_roles or node == self.me:
@@ -482,12 +463,12 @@ class Endpoint:
             dialler.wake.clear()
             connection = None
             try:
-                connection = await self._reach(peer)
+                connection = await self._connect_to(peer)
             except TransportError as error:
                 if isinstance(error, HandshakeFailed):
                     self.metrics.handshakes_failed += 1
                 if not isinstance(link.failure, OtherRun):
-                    link.failure = error  # Who was in another run and has left is named for that.
+                    link.failure = error  # A peer from another run keeps that reason.
                 _log.info("cannot reach %s: %s", node, error)
             if connection is not None:
                 while not connection.is_closed:
@@ -499,21 +480,10 @@ class Endpoint:
                 await asyncio.wait_for(dialler.wake.wait(), pause * _jitter.uniform(0.5, 1.0))
             pause = min(2 * pause, self.limits.backoff_max_s)
 
-    async def _reach(self, peer: Peer) -> Connection:
-        sock = socket.socket(socket.AF_INET6 if ":" in peer.host else socket.AF_INET)
-        sock.setblocking(False)
-        try:
-            async with asyncio.timeout(self.limits.handshake_timeout_s):
-                await self.loop.sock_connect(sock, (peer.host, peer.port))
-        except (OSError, TimeoutError) as error:
-            sock.close()
-            raise Unreachable(
-                f"{peer.node} at {peer.host} port {peer.port} ({type(error).__name__})"
-            ) from None
-        except asyncio.CancelledError:
-            sock.close()
-            raise
-        secured = await self._handshake(sock, self._client_context, is_server=False)
+    async def _connect_to(self, peer: Peer) -> Connection:
+        timeout_s = self.limits.handshake_timeout_s
+        sock = await open_socket(peer.node, peer.host, peer.port, timeout_s)
+        secured = await tls_handshake(sock, self._client_context, timeout_s, is_server=False)
         try:
             identity = identity_of(secured.getpeercert())
             if identity.node != peer.node:
@@ -523,54 +493,6 @@ class Endpoint:
             secured.close()
             raise
         return self._connect(secured, identity)
-
-    async def _handshake(
-        self, sock: socket.socket, context: ssl.SSLContext, *, is_server: bool
-    ) -> ssl.SSLSocket:
-        sock.setblocking(False)
-        sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-        try:
-            secured = context.wrap_socket(
-                sock, server_side=is_server, do_handshake_on_connect=False
-            )
-        except OSError as error:
-            sock.close()
-            raise Unreachable(f"connection lost before TLS ({type(error).__name__})") from None
-        number = secured.fileno()
-        try:
-            async with asyncio.timeout(self.limits.handshake_timeout_s):
-                while True:
-                    try:
-                        secured.do_handshake()
-                        return secured
-                    except ssl.SSLWantReadError:
-                        await self._ready(number, self.loop.add_reader, self.loop.remove_reader)
-                    except ssl.SSLWantWriteError:
-                        await self._ready(number, self.loop.add_writer, self.loop.remove_writer)
-        except (ssl.SSLEOFError, ssl.SSLZeroReturnError, ConnectionError, TimeoutError) as error:
-            secured.close()
-            raise Unreachable(f"TLS handshake ended early ({type(error).__name__})") from None
-        except OSError as error:
-            secured.close()
-            reason = getattr(error, "verify_message", None) or getattr(error, "reason", None)
-            reason = reason or type(error).__name__
-            raise HandshakeFailed(
-                f"TLS handshake failed ({reason}); check that both certificates are valid "
-                "and from this deployment's authority, and that both clocks are right"
-            ) from None
-        except asyncio.CancelledError:
-            secured.close()
-            raise
-
-    async def _ready(
-        self, number: int, add: Callable[..., None], remove: Callable[[int], bool]
-    ) -> None:
-        waiter: asyncio.Future[None] = self.loop.create_future()
-        add(number, _settle, waiter)
-        try:
-            await waiter
-        finally:
-            remove(number)
 
     def _connect(self, sock: ssl.SSLSocket, identity: Identity) -> Connection:
         self.metrics.connections += 1
@@ -589,7 +511,7 @@ class Endpoint:
         return connection
 
     def adopt(self, connection: Connection, hello: Hello) -> None:
-        """Give the link of a peer that said hello its new connection."""
+        """Attach a connection to the link of its peer, whose hello has arrived."""
         node = connection.identity.node
         link = self._links.get(node)
         if link is None:
@@ -637,7 +559,7 @@ class Endpoint:
         return verify(peer.verify_key, _KEY_PROOF_DOMAIN, tls_key, hello.key_proof)
 
     def _other_run(self, node: NodeId, peer_run: Run) -> str | None:
-        """Return why a peer has nothing to do with this process's day; None if it has."""
+        """Return how a peer's run differs from that of this process; None if it does not."""
         own_run = self._run
         if not own_run.name or not peer_run.name or own_run == peer_run:
             return None
@@ -646,7 +568,7 @@ class Endpoint:
         return f"{node} has other files of {own_run.name!r} than this process"
 
     def lost(self, connection: Connection, reason: str, failure: TransportError | None) -> None:
-        """Take note that a connection is closed."""
+        """Handle a closed connection."""
         node = connection.identity.node
         self._audit("disconnected", peer=node, reason=reason)
         _log.info("connection to %s closed: %s", node, reason)
@@ -663,17 +585,17 @@ class Endpoint:
         if (dialler := self._diallers.get(node)) is not None:
             dialler.wake.set()
 
-    def _keep(self) -> None:
+    def _heartbeat(self) -> None:
         """Send heartbeats and disconnect silent peers.
 
-        After a long step of our own nothing was read, so nobody is silent yet.
+        After a long step of this process nothing has been read, so no peer counts as silent.
         """
         now, limits = self.now(), self.limits
-        was_busy = now - self._kept > 2 * limits.heartbeat_s
-        self._kept = now
+        was_busy = now - self._last_heartbeat_s > 2 * limits.heartbeat_s
+        self._last_heartbeat_s = now
         for connection in list(self._connections):
             if now - connection.heard > limits.silence_max_s and not was_busy:
                 connection.close("silent for too long")
             else:
                 connection.beat()
-        self._keeper = self.loop.call_later(limits.heartbeat_s, self._keep)
+        self._heartbeat_timer = self.loop.call_later(limits.heartbeat_s, self._heartbeat)

@@ -1,1 +1,1 @@
-"""The ledger's application behind CometBFT 0.38 by ABCI 2.0 [ledger 11]."""
+"""The ledger's application on CometBFT 0.38, connected through ABCI 2.0 [ledger 11]."""

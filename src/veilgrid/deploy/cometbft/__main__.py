@@ -1,7 +1,7 @@
 """Run one application for CometBFT: ``python -m veilgrid.deploy.cometbft SOCKET CONFIGURATION``.
 
 ``CONFIGURATION`` is a file with the msgpack of the ledger's first configuration. The application
-that is replicated is named by ``--application PACKAGE.MODULE:FUNCTION``; the function is given the
+that is replicated is named by ``--application PACKAGE.MODULE:FUNCTION``; the function receives the
 configuration.
 """
 
@@ -36,8 +36,7 @@ def main() -> None:
     parser.add_argument("configuration", type=Path)
     parser.add_argument("--application", default=TALLY)
     arguments = parser.parse_args()
-    octets = arguments.configuration.read_bytes()
-    genesis = msgspec.msgpack.decode(octets, type=Configuration)
+    genesis = msgspec.msgpack.decode(arguments.configuration.read_bytes(), type=Configuration)
     chain = Chain(genesis, load_name(arguments.application)(genesis))
     asyncio.run(_run(arguments.socket, chain))
 

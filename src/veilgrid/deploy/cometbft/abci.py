@@ -1,7 +1,8 @@
-"""Messages of ABCI 2.0 on a socket: the fields that are used here, and their framing [ledger 11.2].
+"""The ABCI 2.0 messages that the ledger uses, and their framing on a socket [ledger 11.2].
 
 Each message is preceded by its length as a varint. Messages are those of ``tendermint.abci`` as
-CometBFT 0.38 publishes them; fields that nobody here reads are left out and skipped by protobuf.
+CometBFT 0.38 publishes them; fields that the ledger does not read are left out, and protobuf
+skips them.
 """
 
 from collections.abc import Mapping
@@ -10,11 +11,12 @@ from typing import Any, Final
 from veilgrid.errors import SetupError, invariant
 
 BLOCK_LENGTH_MAX: Final = 4 << 20
-"""Octets of a block: what the genesis of :mod:`~veilgrid.deploy.cometbft.engine` allows."""
+"""The size limit of a block in bytes, as set in the genesis file."""
 LENGTH_MAX: Final = (100 << 20) + (1 << 20)
-"""Octets of one message: no block that CometBFT allows under any genesis is longer.
+"""The size limit of a message in bytes, which covers the largest block of any genesis.
 
-Whoever proposes chooses the length, so a shorter limit would let one liar stop every validator.
+The proposer chooses the length, so with a lower limit one Byzantine proposer could stop every
+validator.
 """
 _PACKAGE: Final = "tendermint.abci"
 _TYPES: Final = {"int64": 3, "uint64": 4, "bool": 8, "string": 9, "bytes": 12, "uint32": 13}
@@ -78,13 +80,13 @@ _RESPONSES: Final[Mapping[str, tuple[int, Fields]]] = {
 }
 
 
-def _built() -> tuple[type[Any], type[Any]]:
-    """Return the classes of requests and responses."""
+def _build_classes() -> tuple[type[Any], type[Any]]:
+    """Build the protobuf classes of requests and responses."""
     try:
         from google.protobuf import descriptor_pb2, descriptor_pool, message_factory
     except ImportError:
         advice = "pip install 'veilgrid[cometbft]'"
-        raise SetupError(f"protobuf is missing, which speaks to CometBFT: {advice}") from None
+        raise SetupError(f"CometBFT needs the package protobuf: {advice}") from None
     file = descriptor_pb2.FileDescriptorProto(
         name="veilgrid/abci.proto", package=_PACKAGE, syntax="proto3"
     )
@@ -92,15 +94,15 @@ def _built() -> tuple[type[Any], type[Any]]:
     def add(name: str, fields: Fields) -> None:
         message = file.message_type.add(name=name)
         for key, (number, kind) in fields.items():
-            bare = kind.removesuffix("*")
+            base_type = kind.removesuffix("*")
             field = message.field.add(
                 name=key,
                 number=number,
                 label=_REPEATED if kind.endswith("*") else _OPTIONAL,
-                type=_TYPES.get(bare, _MESSAGE),
+                type=_TYPES.get(base_type, _MESSAGE),
             )
-            if bare not in _TYPES:
-                field.type_name = f".{_PACKAGE}.{bare}"
+            if base_type not in _TYPES:
+                field.type_name = f".{_PACKAGE}.{base_type}"
 
     add("ExecTxResult", _RESULT)
     for side, kinds in (("Request", _REQUESTS), ("Response", _RESPONSES)):
@@ -113,83 +115,83 @@ def _built() -> tuple[type[Any], type[Any]]:
             field.oneof_index = 0
     pool = descriptor_pool.DescriptorPool()
     pool.Add(file)
-    found = [
+    classes = [
         message_factory.GetMessageClass(pool.FindMessageTypeByName(f"{_PACKAGE}.{side}"))
         for side in ("Request", "Response")
     ]
-    return found[0], found[1]
+    return classes[0], classes[1]
 
 
 def _camel(name: str) -> str:
     return "".join(part.title() for part in name.split("_"))
 
 
-Request, Response = _built()
+Request, Response = _build_classes()
 
 
 def kind_of(message: Any) -> str:
-    """Return which request or response this is; empty if it is none that is known."""
+    """Return the kind of a request or response, or an empty string if it is unknown."""
     return str(message.WhichOneof("value") or "")
 
 
 def request(kind: str, **fields: Any) -> Any:
     """Return a request of this kind."""
-    return _filled(Request(), kind, fields)
+    return _fill(Request(), kind, fields)
 
 
 def response(kind: str, **fields: Any) -> Any:
     """Return a response whose oneof is set, even when it has no fields.
 
-    CometBFT takes a response without it for one of an unknown kind and stops.
+    CometBFT treats a response without it as being of an unknown kind, and stops.
     """
-    return _filled(Response(), kind, fields)
+    return _fill(Response(), kind, fields)
 
 
-def _filled(message: Any, kind: str, fields: Mapping[str, Any]) -> Any:
+def _fill(message: Any, kind: str, fields: Mapping[str, Any]) -> Any:
     part = getattr(message, kind)
     part.SetInParent()
     for key, value in fields.items():
         if not isinstance(value, list | tuple):
             setattr(part, key, value)
         elif value and isinstance(value[0], Mapping):
-            for one in value:
-                getattr(part, key).add(**one)
+            for item in value:
+                getattr(part, key).add(**item)
         else:
             getattr(part, key).extend(value)
-    invariant(kind_of(message) == kind, "a message says of which kind it is")
+    invariant(kind_of(message) == kind, "a message states its kind")
     return message
 
 
 def framed(message: Any) -> bytes:
     """Return a message with its length in front."""
-    octets = message.SerializeToString()
-    length, head = len(octets), bytearray()
+    data = message.SerializeToString()
+    length, head = len(data), bytearray()
     while length > 0x7F:
         head.append(length & 0x7F | 0x80)
         length >>= 7
     head.append(length)
-    return bytes(head) + bytes(octets)
+    return bytes(head) + bytes(data)
 
 
 def unframed(buffer: bytearray) -> bytes | None:
-    """Take the first whole message off ``buffer``; None while it is not there.
+    """Remove the first message from ``buffer`` and return it; None while it is incomplete.
 
     Raises
     ------
     ValueError
-        The length cannot be one.
+        The length prefix exceeds the limit.
     """
     length = shift = 0
-    for place, octet in enumerate(buffer):
-        length |= (octet & 0x7F) << shift
+    for index, byte in enumerate(buffer):
+        length |= (byte & 0x7F) << shift
         shift += 7
         if length > LENGTH_MAX or shift > 35:
-            raise ValueError(f"a message of more than {LENGTH_MAX} octets")
-        if not octet & 0x80:
-            stop = place + 1 + length
+            raise ValueError(f"a message of more than {LENGTH_MAX} bytes")
+        if not byte & 0x80:
+            stop = index + 1 + length
             if len(buffer) < stop:
                 return None
-            body = bytes(buffer[place + 1 : stop])
+            body = bytes(buffer[index + 1 : stop])
             del buffer[:stop]
             return body
     return None

@@ -1,7 +1,8 @@
-"""The ledger behind ABCI: requests and blocks in, the same service as a replica's [ledger 11.1].
+"""The ABCI application, which executes CometBFT's blocks on a replica's service [ledger 11.1].
 
-A transaction is a signed :class:`~veilgrid.ledger.pbft.messages.Request`. A block that has some is
-the next sequence; one without changes nothing, so that CometBFT does not make blocks for ever.
+A transaction is a signed :class:`~veilgrid.ledger.pbft.messages.Request`. A block with transactions
+gets the next sequence number. An empty block changes nothing, or CometBFT would never stop making
+blocks.
 """
 
 import hashlib
@@ -36,7 +37,7 @@ OK: Final = 0
 NOT_NEXT: Final = 1
 MALFORMED: Final = 2
 RECHECK: Final = 1
-"""Type of a question about a transaction that waited while a block was executed."""
+"""The type of a CheckTx for a transaction that stayed in the mempool during a block."""
 _CHECKED_MAX: Final = 4096
 _FILTER: Final = "/p2p/filter/"
 
@@ -44,7 +45,7 @@ _request = msgspec.msgpack.Decoder(Request).decode
 
 
 def chain_id_of(genesis: Configuration, day: str = "") -> str:
-    """Return what CometBFT's votes name the ledger by: 41 of at most 50 characters.
+    """Return the chain id in CometBFT's votes; it has 41 of at most 50 characters.
 
     Each day has its own chain, so that no vote of one day counts on another.
     """
@@ -53,7 +54,7 @@ def chain_id_of(genesis: Configuration, day: str = "") -> str:
 
 
 def node_id_of(verify_key: bytes) -> str:
-    """Return what CometBFT calls the peer that has this key."""
+    """Return CometBFT's node id of the peer with this key."""
     return hashlib.sha256(verify_key).hexdigest()[:40]
 
 
@@ -63,15 +64,15 @@ class Chain:
     Parameters
     ----------
     genesis
-        Whose keys sign requests; its digest names the ledger.
+        The configuration with the clients' keys; its digest names the ledger.
     application
-        What is replicated: the same as under :class:`~veilgrid.ledger.pbft.replica.Replica`.
+        The replicated state machine, as for :class:`~veilgrid.ledger.pbft.replica.Replica`.
     verify
-        ed25519; a test may pass something cheaper.
+        The ed25519 verification function. A test may pass a cheaper one.
     day
-        Of a deployment: which day the chain records.
+        The day that the chain records in a deployment.
     on_ordered
-        Is told each batch that was decided on.
+        Called with each decided batch.
     """
 
     def __init__(
@@ -89,14 +90,14 @@ class Chain:
         self._keys = {**keys_of(genesis.clients), **keys_of(genesis.replicas)}
         self.service = Service(application, genesis, INTERVAL, 2 * INTERVAL)
         self.height = 0
-        self._app_hash = self._hashed()
+        self._app_hash = self._state_hash()
         self._genesis_hash = self._app_hash
         self._committed = (0, self._app_hash)
         self._last: tuple[int, bytes, Any] | None = None
         self._checked: dict[bytes, Request] = {}
-        self._waiting: set[tuple[str, int]] = set()  # Requests in this validator's pool.
-        self._answers: dict[str, Callable[[Any], Any]] = {
-            "echo": lambda asked: abci.response("echo", message=asked.message),
+        self._mempool: set[tuple[str, int]] = set()  # Requests in this validator's pool.
+        self._handlers: dict[str, Callable[[Any], Any]] = {
+            "echo": lambda call: abci.response("echo", message=call.message),
             "flush": lambda _: abci.response("flush"),
             "info": self._info,
             "init_chain": self._init_chain,
@@ -119,30 +120,32 @@ class Chain:
     def handle(self, message: Any) -> Any:
         """Answer one request of CometBFT."""
         kind = abci.kind_of(message)
-        answer = self._answers.get(kind)
-        if answer is None:
+        handler = self._handlers.get(kind)
+        if handler is None:
             return abci.response("exception", error="a request of an unknown kind")
-        return answer(getattr(message, kind))
+        return handler(getattr(message, kind))
 
-    def _hashed(self) -> bytes:
-        """Return what CometBFT's block headers certify: a digest of the checkpoint summary."""
+    def _state_hash(self) -> bytes:
+        """Return the application hash for block headers: a digest of the checkpoint summary."""
         summary = self.service.summary(self.service.moment())
         return digest_of("cometbft", encode(summary))
 
     # -- requests --------------------------------------------------------------------------------
 
-    def _read(self, octets: bytes) -> Request | None:
-        """Return the request that these octets are, if its client signed it."""
-        name = hashlib.sha256(octets).digest()
+    def _decode(self, data: bytes) -> Request | None:
+        """Decode a transaction; return None unless it is a request that its client has signed."""
+        name = hashlib.sha256(data).digest()
         if name in self._checked:
             return self._checked[name]
         try:
-            request = _request(octets)
+            request = _request(data)
         except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
             return None
-        others = [one for one in request.operations if one != CHECKPOINT_OPERATION]
-        if not is_bounded(request) or any(one.startswith(SYSTEM) for one in others):
-            return None  # CometBFT's own validators change otherwise [ledger 11.5].
+        others = [
+            operation for operation in request.operations if operation != CHECKPOINT_OPERATION
+        ]
+        if not is_bounded(request) or any(operation.startswith(SYSTEM) for operation in others):
+            return None  # CometBFT has its own way to change validators [ledger 11.5].
         if not self._notary.check(
             self._keys.get(request.client),
             "request",
@@ -157,32 +160,32 @@ class Chain:
         self._checked[name] = request
         return request
 
-    def _check(self, asked: Any) -> Any:
-        request = self._read(asked.tx)
+    def _check(self, call: Any) -> Any:
+        request = self._decode(call.tx)
         if request is None:
             log = "not a request that a client has signed"
             return abci.response("check_tx", code=MALFORMED, log=log)
         client, number = request.client, request.number
         last = self.service.last(client)
         is_possible = last < number <= last + CLIENT_WINDOW
-        if asked.type == RECHECK and number > last + 1:
-            # Nothing can come of it while the one before is missing, and the pool would have
-            # CometBFT make empty blocks for ever.
-            is_possible &= (client, number - 1) in self._waiting
+        if call.type == RECHECK and number > last + 1:
+            # It cannot be executed while its predecessor is missing, and as long as it stays in the
+            # mempool, CometBFT makes empty blocks.
+            is_possible &= (client, number - 1) in self._mempool
         if not is_possible:
-            self._waiting.discard((client, number))
+            self._mempool.discard((client, number))
             log = f"request {number} of {client} after {last}"
             return abci.response("check_tx", code=NOT_NEXT, log=log)
-        self._waiting.add((client, number))
+        self._mempool.add((client, number))
         return abci.response("check_tx", code=OK)
 
     # -- blocks ----------------------------------------------------------------------------------
 
-    def _prepare_proposal(self, asked: Any) -> Any:
-        """Choose what to propose: requests in each client's order, within the bounds."""
-        found = [(tx, self._read(tx)) for tx in asked.txs]
+    def _prepare_proposal(self, call: Any) -> Any:
+        """Select the requests of a proposal, in each client's order and within the limits."""
+        decoded = [(tx, self._decode(tx)) for tx in call.txs]
         waiting = sorted(
-            ((tx, request) for tx, request in found if request is not None),
+            ((tx, request) for tx, request in decoded if request is not None),
             key=lambda pair: pair[1].number,
         )
         numbers: dict[str, int] = {}
@@ -190,53 +193,56 @@ class Chain:
         size = length = 0
         for tx, request in waiting:
             last = numbers.get(request.client, self.service.last(request.client))
-            own = sum(map(len, request.operations))
-            is_full = size + len(tx) + 16 > asked.max_tx_bytes or length + own > BATCH_LENGTH_MAX
+            operations_length = sum(map(len, request.operations))
+            is_full = (
+                size + len(tx) + 16 > call.max_tx_bytes
+                or length + operations_length > BATCH_LENGTH_MAX
+            )
             if request.number != last + 1 or is_full or len(chosen) == BATCH_REQUEST_COUNT_MAX:
                 continue
             numbers[request.client] = request.number
-            size, length = size + len(tx) + 16, length + own
+            size, length = size + len(tx) + 16, length + operations_length
             chosen.append(tx)
         return abci.response("prepare_proposal", txs=chosen)
 
-    def _process_proposal(self, asked: Any) -> Any:
-        """Vote for a block only if it holds signed requests, and no more than a batch may."""
-        requests = [self._read(tx) for tx in asked.txs]
+    def _process_proposal(self, call: Any) -> Any:
+        """Vote for a block only if it holds signed requests, within the limits of a batch."""
+        requests = [self._decode(tx) for tx in call.txs]
         known = [request for request in requests if request is not None]
-        length = sum(len(o) for request in known for o in request.operations)
+        length = sum(len(operation) for request in known for operation in request.operations)
         is_sound = (
             len(known) == len(requests) <= BATCH_REQUEST_COUNT_MAX and length <= BATCH_LENGTH_MAX
         )
         return abci.response("process_proposal", status=ACCEPT if is_sound else REJECT)
 
-    def _finalize(self, asked: Any) -> Any:
-        """Execute a decided block; asked again for the same one, answer the same."""
-        octets = list(asked.txs)
-        name = digest_of("cometbft block", encode(octets))
-        if self._last is not None and self._last[:2] == (asked.height, name):
+    def _finalize(self, call: Any) -> Any:
+        """Execute a decided block. A repeated request for it gets the same response."""
+        transactions = list(call.txs)
+        name = digest_of("cometbft block", encode(transactions))
+        if self._last is not None and self._last[:2] == (call.height, name):
             return self._last[2]
-        if asked.height != self.height + 1:
-            error = f"block {asked.height} after {self.height}: the application is elsewhere"
+        if call.height != self.height + 1:
+            error = f"block {call.height} after {self.height}: the application is at another height"
             return abci.response("exception", error=error)
-        requests = [self._read(tx) for tx in octets]
-        done = self._executed([request for request in requests if request is not None])
-        self.height = asked.height
-        self._app_hash = self._hashed()
-        answer = abci.response(
+        requests = [self._decode(tx) for tx in transactions]
+        done = self._execute([request for request in requests if request is not None])
+        self.height = call.height
+        self._app_hash = self._state_hash()
+        response = abci.response(
             "finalize_block",
             tx_results=[self._result(request, done) for request in requests],
             app_hash=self._app_hash,
         )
-        self._last = (self.height, name, answer)
-        return answer
+        self._last = (self.height, name, response)
+        return response
 
-    def _executed(self, requests: Sequence[Request]) -> set[tuple[str, int]]:
+    def _execute(self, requests: Sequence[Request]) -> set[tuple[str, int]]:
         if not requests:
             return set()
         ordered = Ordered(self.service.sequence + 1, Batch(tuple(requests)))
         done, _ = self.service.execute(ordered.sequence, ordered.batch)
         self._on_ordered(ordered)
-        return _names(done)
+        return _request_ids(done)
 
     def _result(self, request: Request | None, done: set[tuple[str, int]]) -> dict[str, Any]:
         if request is None:
@@ -246,57 +252,57 @@ class Chain:
         results = self.service.cached(request.client, request.number)
         return {"code": OK, "data": encode(results)}
 
-    def _commit(self, _asked: Any) -> Any:
+    def _commit(self, _call: Any) -> Any:
         self._committed = (self.height, self._app_hash)
         last = self.service.last
-        self._waiting = {(who, number) for who, number in self._waiting if number > last(who)}
+        self._mempool = {(name, number) for name, number in self._mempool if number > last(name)}
         return abci.response("commit")
 
-    # -- the rest --------------------------------------------------------------------------------
+    # -- status ----------------------------------------------------------------------------------
 
-    def _info(self, _asked: Any) -> Any:
-        """Say up to where blocks are executed; CometBFT replays the rest from its own store."""
+    def _info(self, _call: Any) -> Any:
+        """Report the last executed block; CometBFT replays the rest from its own store."""
         height, app_hash = self._committed
         return abci.response(
             "info", data="veilgrid", last_block_height=height, last_block_app_hash=app_hash
         )
 
-    def _init_chain(self, asked: Any) -> Any:
-        """Name the state before the first block, also after an engine fell over in that block."""
+    def _init_chain(self, call: Any) -> Any:
+        """Return the hash of the initial state, also if the engine crashed in the first block."""
         expected = chain_id_of(self.genesis, self._day)
-        if asked.chain_id != expected:
-            error = f"chain {asked.chain_id}, this application is of {expected}"
+        if call.chain_id != expected:
+            error = f"chain {call.chain_id}, but this application runs {expected}"
             return abci.response("exception", error=error)
         return abci.response("init_chain", app_hash=self._genesis_hash)
 
-    def _query(self, asked: Any) -> Any:
-        """Answer a question of a client, who believes what f + 1 validators say alike."""
+    def _query(self, call: Any) -> Any:
+        """Answer a query. A client accepts a response on which f + 1 validators agree."""
         value: Any = None
-        match asked.path:
+        match call.path:
             case "last":
-                value = self.service.last(bytes(asked.data).decode(errors="replace"))
+                value = self.service.last(bytes(call.data).decode(errors="replace"))
             case "summary":
                 value = self.service.summary(self.service.moment())
             case "reply":
-                value = self._reply(asked.data)
+                value = self._reply(call.data)
             case path if path.startswith(_FILTER):
                 value = self._may_connect(path.removeprefix(_FILTER)) or None
         if value is None:
-            return abci.response("query", code=MALFORMED, log="nothing is known of this")
+            return abci.response("query", code=MALFORMED, log="no result for this query")
         return abci.response("query", code=OK, value=encode(value), height=self.height)
 
     def _may_connect(self, peer: str) -> bool:
-        """Return whether the engine may talk to a peer: to validators alone, from anywhere."""
-        known = {f"id/{node_id_of(one.verify_key)}" for one in self.genesis.replicas}
+        """Return whether the engine may connect to a peer: only validators, at any address."""
+        known = {f"id/{node_id_of(replica.verify_key)}" for replica in self.genesis.replicas}
         return peer.startswith("addr/") or peer in known
 
-    def _reply(self, octets: bytes) -> tuple[bytes, ...] | None:
+    def _reply(self, data: bytes) -> tuple[bytes, ...] | None:
         try:
-            client, number = msgspec.msgpack.decode(octets, type=tuple[str, int])
+            client, number = msgspec.msgpack.decode(data, type=tuple[str, int])
         except (msgspec.DecodeError, UnicodeDecodeError):
             return None
         return self.service.cached(client, number)
 
 
-def _names(requests: Iterable[Request]) -> set[tuple[str, int]]:
+def _request_ids(requests: Iterable[Request]) -> set[tuple[str, int]]:
     return {(request.client, request.number) for request in requests}

@@ -1,4 +1,4 @@
-"""CometBFT's processes on this machine, each beside an application of ours [ledger 11.3]."""
+"""Locate CometBFT, run a local test network of it, and call its RPC interface [ledger 11.3]."""
 
 import base64
 import http.client
@@ -13,6 +13,7 @@ import sys
 import tempfile
 import time
 from collections.abc import Mapping
+from contextlib import ExitStack
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Final
@@ -25,7 +26,7 @@ from veilgrid.ledger.pbft.messages import Configuration, encode
 BINARY: Final = "cometbft"
 SERIES: Final = "0.38."
 PATCH_MIN: Final = 21
-"""Earlier ones take votes for a block's time that nobody has signed (GHSA-c32p-wcqj-j677)."""
+"""The oldest accepted patch. Earlier ones trust unsigned block times (GHSA-c32p-wcqj-j677)."""
 HOW: Final = f"make cometbft (needs Go), or put a cometbft {SERIES}{PATCH_MIN} or later on PATH"
 TALLY: Final = "veilgrid.ledger.workload:tally_of"
 TUNED: Final[Mapping[str, Mapping[str, str]]] = {
@@ -45,24 +46,24 @@ TUNED: Final[Mapping[str, Mapping[str, str]]] = {
     },
     "tx_index": {"indexer": '"null"'},
 }
-"""What differs from CometBFT's own configuration; its defaults take 1.3 s a block."""
+"""The settings that differ from CometBFT's defaults, which take 1.3 s per block."""
 _START_S: Final = 60.0
 
 
 def find_engine() -> Path | None:
-    """Return where CometBFT is: beside our interpreter (``make cometbft``), or on PATH."""
-    own = Path(sys.executable).parent / BINARY
-    found = str(own) if own.is_file() else shutil.which(BINARY)
-    return Path(found) if found else None
+    """Return the path of CometBFT: next to the interpreter (``make cometbft``), or on PATH."""
+    bundled = Path(sys.executable).parent / BINARY
+    path = str(bundled) if bundled.is_file() else shutil.which(BINARY)
+    return Path(path) if path else None
 
 
 def needed_engine() -> Path:
-    """Return a CometBFT that can be used.
+    """Return the path of a supported version of CometBFT.
 
     Raises
     ------
     SetupError
-        There is none; the text says how to get one.
+        None is installed; the message explains how to install it.
     """
     binary = find_engine()
     if binary is None:
@@ -72,14 +73,14 @@ def needed_engine() -> Path:
 
 
 def engine_version(binary: Path) -> str:
-    """Return the version of a CometBFT.
+    """Return the version of a CometBFT binary.
 
     Raises
     ------
     SetupError
-        It is none of the series whose ABCI is spoken here, or has a published flaw.
+        The version has another ABCI, or a published vulnerability.
     """
-    version = _asked(binary, "version").strip()
+    version = _run_engine(binary, "version").strip()
     patch = re.match(r"\d+", version.removeprefix(SERIES))
     if not version.startswith(SERIES) or patch is None or int(patch[0]) < PATCH_MIN:
         needed = f"{SERIES}{PATCH_MIN} or a later {SERIES}x is needed"
@@ -99,16 +100,16 @@ class _Validator:
 
 
 class LocalNet:
-    """Validators of CometBFT and their applications, started, asked and ended.
+    """A network of CometBFT validators and their applications on this host.
 
     Use it as a context manager: leaving it ends every process it started, each by its own pid.
 
     Parameters
     ----------
     genesis
-        Of the ledger: whose requests are executed. One validator is made for each replica.
+        The ledger's first configuration. One validator is created for each replica.
     application
-        ``package.module:function`` that makes what is replicated from ``genesis``.
+        ``package.module:function`` that builds the replicated state machine from ``genesis``.
     is_tuned
         Whether CometBFT gets the settings of :data:`TUNED`.
     """
@@ -130,7 +131,7 @@ class LocalNet:
         self.close()
 
     def start(self) -> None:
-        """Make keys and settings, start everything, wait until all validators answer.
+        """Create keys and settings, start all processes, and wait until the validators respond.
 
         Raises
         ------
@@ -141,61 +142,70 @@ class LocalNet:
         configuration.write_bytes(encode(self._genesis))
         ports = _free_ports(2 * len(self._genesis.replicas))
         for index in range(len(self._genesis.replicas)):
-            self._validators.append(self._made(index, ports[2 * index], ports[2 * index + 1]))
-        for one in self._validators:
-            self._configure(one)
+            self._validators.append(
+                self._create_validator(index, ports[2 * index], ports[2 * index + 1])
+            )
+        for validator in self._validators:
+            self._configure(validator)
         for index in range(len(self._validators)):
             self.revive(index)
-        self._until_answering(range(len(self._validators)))
+        self._await_peers(range(len(self._validators)))
 
     def revive(self, index: int) -> None:
         """Start a validator's application and its engine."""
-        one = self._validators[index]
-        path = one.home / "application.sock"
+        validator = self._validators[index]
+        path = validator.home / "application.sock"
         path.unlink(missing_ok=True)
         arguments = (str(path), str(self.folder / "configuration"))
         module = (sys.executable, "-m", "veilgrid.deploy.cometbft")
-        one.application = self._spawned(
-            (*module, *arguments, "--application", self._application), one.home / "application.log"
+        validator.application = self._spawn(
+            (*module, *arguments, "--application", self._application),
+            validator.home / "application.log",
         )
-        self._wait(path.exists, one, "its application does not listen")
-        one.engine = self._spawned(
-            (str(self._binary), "node", "--home", str(one.home)), one.home / "engine.log"
+        self._wait(path.exists, validator, "its application does not listen")
+        validator.engine = self._spawn(
+            (str(self._binary), "node", "--home", str(validator.home)),
+            validator.home / "engine.log",
         )
 
     def kill(self, index: int) -> None:
         """End a validator at once, as a power cut would: its engine and its application."""
-        one = self._validators[index]
-        for process in (one.engine, one.application):
+        validator = self._validators[index]
+        for process in (validator.engine, validator.application):
             if process is not None and process.poll() is None:
                 os.kill(process.pid, signal.SIGKILL)
                 process.wait(10)
-        one.engine = one.application = None
+        validator.engine = validator.application = None
 
     def client(self, index: int = 0) -> "Rpc":
         """Return a connection to a validator."""
         return Rpc(self._validators[index].rpc_port)
 
     def wait_for(self, index: int, path: str, expected: bytes, timeout_s: float = 60.0) -> None:
-        """Wait until a validator answers a question of the application so."""
-        one = self._validators[index]
+        """Wait until a validator's application gives the expected response to a query."""
+        validator = self._validators[index]
 
-        def is_said() -> bool:
+        def is_expected() -> bool:
             try:
                 with self.client(index) as client:
                     return client.query(path) == expected
             except (OSError, RunAborted):
                 return False
 
-        self._wait(is_said, one, f"{path} is not what was expected", timeout_s)
+        self._wait(is_expected, validator, f"{path} is not what was expected", timeout_s)
 
     def close(self) -> None:
-        """End what still runs and remove the folder."""
-        everything = [p for one in self._validators for p in (one.engine, one.application) if p]
-        for process in everything:
+        """Stop the remaining processes and remove the folder."""
+        processes = [
+            p
+            for validator in self._validators
+            for p in (validator.engine, validator.application)
+            if p
+        ]
+        for process in processes:
             if process.poll() is None:
                 process.terminate()
-        for process in everything:
+        for process in processes:
             try:
                 process.wait(5)
             except subprocess.TimeoutExpired:
@@ -205,15 +215,15 @@ class LocalNet:
 
     # -- inside ----------------------------------------------------------------------------------
 
-    def _made(self, index: int, p2p_port: int, rpc_port: int) -> _Validator:
+    def _create_validator(self, index: int, p2p_port: int, rpc_port: int) -> _Validator:
         home = self.folder / f"validator-{index + 1}"
-        _asked(self._binary, "init", "validator", "--home", str(home))
+        _run_engine(self._binary, "init", "validator", "--home", str(home))
         key = json.loads((home / "config/priv_validator_key.json").read_text())
-        node_id = _asked(self._binary, "show-node-id", "--home", str(home)).strip()
+        node_id = _run_engine(self._binary, "show-node-id", "--home", str(home)).strip()
         return _Validator(home, p2p_port, rpc_port, node_id, key["pub_key"])
 
-    def _configure(self, one: _Validator) -> None:
-        path = one.home / "config/genesis.json"
+    def _configure(self, validator: _Validator) -> None:
+        path = validator.home / "config/genesis.json"
         genesis = json.loads(path.read_text())
         genesis["chain_id"] = chain_id_of(self._genesis)
         genesis["validators"] = [
@@ -226,22 +236,22 @@ class LocalNet:
         peers = ",".join(
             f"{other.node_id}@127.0.0.1:{other.p2p_port}"
             for other in self._validators
-            if other is not one
+            if other is not validator
         )
-        wanted = {
+        overrides = {
             section: {**(TUNED.get(section, {}) if self._is_tuned or section == "p2p" else {})}
             for section in ("", "rpc", "p2p", "consensus", "tx_index")
         }
         if not self._is_tuned:
-            del wanted["p2p"]["flush_throttle_timeout"]
-        wanted[""]["proxy_app"] = f'"unix://{one.home / "application.sock"}"'
-        wanted["rpc"]["laddr"] = f'"tcp://127.0.0.1:{one.rpc_port}"'
-        wanted["p2p"]["laddr"] = f'"tcp://127.0.0.1:{one.p2p_port}"'
-        wanted["p2p"]["persistent_peers"] = f'"{peers}"'
-        file = one.home / "config/config.toml"
-        file.write_text(configured(file.read_text(), wanted))
+            del overrides["p2p"]["flush_throttle_timeout"]
+        overrides[""]["proxy_app"] = f'"unix://{validator.home / "application.sock"}"'
+        overrides["rpc"]["laddr"] = f'"tcp://127.0.0.1:{validator.rpc_port}"'
+        overrides["p2p"]["laddr"] = f'"tcp://127.0.0.1:{validator.p2p_port}"'
+        overrides["p2p"]["persistent_peers"] = f'"{peers}"'
+        file = validator.home / "config/config.toml"
+        file.write_text(configured(file.read_text(), overrides))
 
-    def _spawned(self, command: tuple[str, ...], log: Path) -> subprocess.Popen[bytes]:
+    def _spawn(self, command: tuple[str, ...], log: Path) -> subprocess.Popen[bytes]:
         source = str(Path(__file__).resolve().parents[3])
         paths = [source, *filter(None, [os.environ.get("PYTHONPATH", "")])]
         environment = {**os.environ, "PYTHONPATH": os.pathsep.join(paths)}
@@ -255,11 +265,11 @@ class LocalNet:
                 start_new_session=True,
             )
 
-    def _until_answering(self, indices: range) -> None:
+    def _await_peers(self, indices: range) -> None:
         for index in indices:
-            one = self._validators[index]
+            validator = self._validators[index]
 
-            def is_answering(port: int = one.rpc_port) -> bool:
+            def is_answering(port: int = validator.rpc_port) -> bool:
                 try:
                     with Rpc(port) as client:
                         peers = int(client.ask("net_info")["n_peers"])
@@ -267,19 +277,23 @@ class LocalNet:
                     return False
                 return peers == len(self._validators) - 1
 
-            self._wait(is_answering, one, "it does not answer or has not met its peers")
+            self._wait(
+                is_answering, validator, "it does not respond or is not connected to its peers"
+            )
 
     def _wait(
-        self, condition: Any, one: _Validator, what: str, timeout_s: float = _START_S
+        self, condition: Any, validator: _Validator, problem: str, timeout_s: float = _START_S
     ) -> None:
         deadline = time.monotonic() + timeout_s
         while not condition():
-            ended = [p for p in (one.application, one.engine) if p and p.poll() is not None]
+            ended = [
+                p for p in (validator.application, validator.engine) if p and p.poll() is not None
+            ]
             if ended or time.monotonic() > deadline:
-                ends = "\n".join(
-                    end_of(one.home / name) for name in ("application.log", "engine.log")
+                log_tails = "\n".join(
+                    end_of(validator.home / name) for name in ("application.log", "engine.log")
                 )
-                raise RunAborted(f"{one.home.name}: {what}\n{ends}")
+                raise RunAborted(f"{validator.home.name}: {problem}\n{log_tails}")
             time.sleep(0.02)
 
 
@@ -295,7 +309,7 @@ class _UnixConnection(http.client.HTTPConnection):
 
 
 class Rpc:
-    """One connection to a validator of CometBFT on this machine: its port, or its socket."""
+    """An RPC connection to a local CometBFT validator, by port or by Unix socket."""
 
     def __init__(self, where: int | Path, timeout_s: float = 60.0) -> None:
         self._connection = (
@@ -314,14 +328,14 @@ class Rpc:
             The validator answers with an error.
         """
         self._number += 1
-        asked = {"jsonrpc": "2.0", "id": self._number, "method": method, "params": parameters}
+        request = {"jsonrpc": "2.0", "id": self._number, "method": method, "params": parameters}
         self._connection.request(
-            "POST", "/", json.dumps(asked), {"Content-Type": "application/json"}
+            "POST", "/", json.dumps(request), {"Content-Type": "application/json"}
         )
-        answer = json.loads(self._connection.getresponse().read())
-        if "error" in answer:
-            raise RunAborted(f"{method}: {answer['error']}")
-        return answer["result"]
+        response = json.loads(self._connection.getresponse().read())
+        if "error" in response:
+            raise RunAborted(f"{method}: {response['error']}")
+        return response["result"]
 
     def commit(self, transaction: bytes) -> bytes:
         """Submit a transaction and wait for its block; return its result's data.
@@ -329,28 +343,28 @@ class Rpc:
         Raises
         ------
         RunAborted
-            It was refused.
+            The transaction was rejected.
         """
         text = base64.b64encode(transaction).decode()
-        found = self.ask("broadcast_tx_commit", tx=text)
+        result = self.ask("broadcast_tx_commit", tx=text)
         for step in ("check_tx", "tx_result"):
-            if found[step].get("code"):
-                raise RunAborted(f"{step}: {found[step].get('log')}")
-        return base64.b64decode(found["tx_result"].get("data") or "")
+            if result[step].get("code"):
+                raise RunAborted(f"{step}: {result[step].get('log')}")
+        return base64.b64decode(result["tx_result"].get("data") or "")
 
     def submit(self, transaction: bytes) -> None:
-        """Hand a transaction over, and do not wait for its block."""
+        """Submit a transaction without waiting for its block."""
         text = base64.b64encode(transaction).decode()
-        found = self.ask("broadcast_tx_sync", tx=text)
-        if found.get("code"):
-            raise RunAborted(f"check_tx: {found.get('log')}")
+        result = self.ask("broadcast_tx_sync", tx=text)
+        if result.get("code"):
+            raise RunAborted(f"check_tx: {result.get('log')}")
 
     def query(self, path: str, data: bytes = b"") -> bytes:
-        """Ask the validator's application."""
-        found = self.ask("abci_query", path=path, data=data.hex())["response"]
-        if found.get("code"):
-            raise RunAborted(f"{path}: {found.get('log')}")
-        return base64.b64decode(found.get("value") or "")
+        """Query the validator's application."""
+        result = self.ask("abci_query", path=path, data=data.hex())["response"]
+        if result.get("code"):
+            raise RunAborted(f"{path}: {result.get('log')}")
+        return base64.b64decode(result.get("value") or "")
 
     def __enter__(self) -> "Rpc":
         return self
@@ -359,50 +373,47 @@ class Rpc:
         self.close()
 
     def close(self) -> None:
-        """End the connection."""
+        """Close the connection."""
         self._connection.close()
 
 
-def configured(text: str, wanted: Mapping[str, Mapping[str, str]]) -> str:
-    """Return a configuration file with some values replaced; each key must be there.
+def configured(text: str, overrides: Mapping[str, Mapping[str, str]]) -> str:
+    """Return a configuration file with some values replaced; each key must exist.
 
     Raises
     ------
     SetupError
-        A key is missing: the file is of another version.
+        A key is missing, so the file belongs to another version.
     """
-    section, left = "", {name: dict(values) for name, values in wanted.items()}
+    section, remaining = "", {name: dict(values) for name, values in overrides.items()}
     lines = []
     for line in text.splitlines():
         head = re.fullmatch(r"\[(\w+)\]", line.strip())
         section = head.group(1) if head else section
         key = line.partition("=")[0].strip()
-        value = left.get(section, {}).pop(key, None) if "=" in line else None
+        value = remaining.get(section, {}).pop(key, None) if "=" in line else None
         lines.append(line if value is None else f"{key} = {value}")
-    missing = [f"{name}.{key}" for name, values in left.items() for key in values]
+    missing = [f"{name}.{key}" for name, values in remaining.items() for key in values]
     if missing:
         raise SetupError(f"config.toml of CometBFT has no {', '.join(missing)}")
     return "\n".join(lines) + "\n"
 
 
-def _asked(binary: Path, *arguments: str) -> str:
-    done = subprocess.run(  # noqa: S603 - the engine that was found
+def _run_engine(binary: Path, *arguments: str) -> str:
+    completed = subprocess.run(  # noqa: S603 - the engine that was found
         (str(binary), *arguments), capture_output=True, text=True, timeout=60, check=False
     )
-    if done.returncode:
-        raise SetupError(f"{binary} {arguments[0]} failed: {done.stderr[-500:]}")
-    return done.stdout
+    if completed.returncode:
+        raise SetupError(f"{binary} {arguments[0]} failed: {completed.stderr[-500:]}")
+    return completed.stdout
 
 
 def _free_ports(count: int) -> list[int]:
-    held = [socket.socket() for _ in range(count)]
-    try:
-        for one in held:
-            one.bind(("127.0.0.1", 0))
-        return [one.getsockname()[1] for one in held]
-    finally:
-        for one in held:
-            one.close()
+    with ExitStack() as stack:
+        sockets = [stack.enter_context(socket.socket()) for _ in range(count)]
+        for sock in sockets:
+            sock.bind(("127.0.0.1", 0))
+        return [sock.getsockname()[1] for sock in sockets]
 
 
 def end_of(path: Path) -> str:

@@ -1,4 +1,4 @@
-"""A socket on which CometBFT asks its application [ledger 11.2]."""
+"""The ABCI socket server through which CometBFT calls its application [ledger 11.2]."""
 
 import asyncio
 import logging
@@ -17,15 +17,15 @@ _log = logging.getLogger("veilgrid.deploy.cometbft")
 async def serve(chain: Chain, path: Path) -> asyncio.Server:
     """Listen on a Unix socket that only this user can reach; CometBFT opens four connections.
 
-    All are answered by one loop, one request at a time, so that the mempool's questions and
-    consensus see the same state.
+    All are answered by one loop, one request at a time, so that the mempool and consensus see
+    the same state.
     """
 
-    async def talk(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+    async def handle_connection(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         buffer = bytearray()
         try:
-            while octets := await reader.read(_READ_LENGTH):
-                buffer += octets
+            while data := await reader.read(_READ_LENGTH):
+                buffer += data
                 if _answer(chain, buffer, writer):
                     await writer.drain()
         except (ConnectionError, ValueError, DecodeError) as error:
@@ -37,11 +37,11 @@ async def serve(chain: Chain, path: Path) -> asyncio.Server:
 
     path.parent.mkdir(parents=True, exist_ok=True, mode=0o700)
     path.unlink(missing_ok=True)
-    return await asyncio.start_unix_server(talk, path)
+    return await asyncio.start_unix_server(handle_connection, path)
 
 
 def _answer(chain: Chain, buffer: bytearray, writer: Any) -> bool:
-    """Answer every whole message of the buffer; True if something was written."""
+    """Answer every complete message in the buffer; return whether anything was written."""
     is_written = False
     while (body := abci.unframed(buffer)) is not None:
         answer = chain.handle(abci.Request.FromString(body))

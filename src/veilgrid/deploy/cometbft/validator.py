@@ -1,4 +1,4 @@
-"""A validator of a deployment with a CometBFT of its own, which orders its ledger [ledger 11.4]."""
+"""A deployment's validator whose ledger is ordered by its own CometBFT process [ledger 11.4]."""
 
 import asyncio
 import base64
@@ -31,9 +31,9 @@ from veilgrid.runtime.node import NodeProcess
 from veilgrid.runtime.supervisor.fork_server import ends_with_parent
 
 _WAITING_MAX: Final = 20_000
-"""Requests on their way to the engine; clients repeat those for which there is no room."""
-_LOOK_S: Final = 0.2
-_ANSWER_S: Final = 5.0
+"""The limit of requests queued for the engine; clients resend those that are dropped."""
+_POLL_S: Final = 0.2
+_RPC_TIMEOUT_S: Final = 5.0
 _log = logging.getLogger("veilgrid.node")
 
 
@@ -43,87 +43,87 @@ def beside_engine(part: Part, settings: Settings, agreement: LedgerAgreement) ->
     Raises
     ------
     SetupError
-        There is no CometBFT, or none of the right version.
+        No supported version of CometBFT is installed.
     """
     binary = needed_engine()
-    waiting: asyncio.Queue[Request] = asyncio.Queue(_WAITING_MAX)
+    queue: asyncio.Queue[Request] = asyncio.Queue(_WAITING_MAX)
 
     def build(records: Sequence[Any]) -> Machine:
-        return _Diverted(part.build(records), waiting)
+        return _EngineRouter(part.build(records), queue)
 
-    async def beside(member: NodeProcess) -> None:
+    async def beside(node_process: NodeProcess) -> None:
         chain = Chain(
             agreement.genesis,
             application_of(agreement),
             day=agreement.day,
-            on_ordered=lambda ordered: member.post(Received(ENGINE, ordered)),
+            on_ordered=lambda ordered: node_process.post(Received(ENGINE, ordered)),
         )
         home = journal_path(settings, part.day).with_suffix(".cometbft")
-        # Paths of sockets have about 100 characters at most, so they cannot lie in the state.
+        # Paths of sockets have about 100 characters at most, too few for the state folder.
         with tempfile.TemporaryDirectory(prefix="veilgrid-") as name:
             sockets = Path(name)
             async with await serve(chain, sockets / "application"):
-                with _started(binary, home, sockets, settings, agreement) as engine:
-                    await _hand_over(waiting, sockets / "rpc", engine)
+                with _running_engine(binary, home, sockets, settings, agreement) as engine:
+                    await _forward_requests(queue, sockets / "rpc", engine)
         raise SetupError(f"CometBFT has ended; {home / 'log'} says: {end_of(home / 'log')}")
 
     return replace(part, build=build, beside=beside)
 
 
-class _Diverted:
+class _EngineRouter:
     """A machine whose requests for the engine go into a queue, not onto a link."""
 
-    def __init__(self, machine: Machine, waiting: "asyncio.Queue[Request]") -> None:
-        self._machine, self._waiting = machine, waiting
+    def __init__(self, machine: Machine, queue: "asyncio.Queue[Request]") -> None:
+        self._machine, self._queue = machine, queue
 
     def handle(self, event: Event) -> list[Effect]:
         """Advance by one event."""
-        kept = []
+        other_effects = []
         for effect in self._machine.handle(event):
             if not isinstance(effect, Send) or effect.to != ENGINE:
-                kept.append(effect)
-            elif not self._waiting.full():
-                self._waiting.put_nowait(effect.message)
-        return kept
+                other_effects.append(effect)
+            elif not self._queue.full():
+                self._queue.put_nowait(effect.message)
+        return other_effects
 
 
-async def _hand_over(
-    waiting: "asyncio.Queue[Request]", path: Path, engine: "subprocess.Popen[bytes]"
+async def _forward_requests(
+    queue: "asyncio.Queue[Request]", path: Path, engine: "subprocess.Popen[bytes]"
 ) -> None:
-    """Give requests to the engine until it ends; clients repeat what is lost on the way."""
+    """Forward requests to the engine until it exits; clients resend those that are lost."""
     while engine.poll() is None:
         if not path.exists():
-            await asyncio.sleep(_LOOK_S)
+            await asyncio.sleep(_POLL_S)
             continue
         with contextlib.suppress(TimeoutError):
-            async with asyncio.timeout(_LOOK_S):
-                request = await waiting.get()
+            async with asyncio.timeout(_POLL_S):
+                request = await queue.get()
             await asyncio.to_thread(_submit, path, request)
 
 
 def _submit(path: Path, request: Request) -> None:
     try:
-        with Rpc(path, _ANSWER_S) as rpc:
+        with Rpc(path, _RPC_TIMEOUT_S) as rpc:
             rpc.submit(encode(request))
-    except RunAborted as refusal:  # Mostly that it has the request from another validator.
-        _log.debug("CometBFT does not take a request of %s: %s", request.client, refusal)
+    except RunAborted as refusal:  # Usually it already has the request from another validator.
+        _log.debug("CometBFT rejects a request of %s: %s", request.client, refusal)
     except (OSError, http.client.HTTPException) as error:
         _log.warning("CometBFT does not answer: %s", error)
 
 
 @contextlib.contextmanager
-def _started(
+def _running_engine(
     binary: Path, home: Path, sockets: Path, settings: Settings, agreement: LedgerAgreement
 ) -> Iterator["subprocess.Popen[bytes]"]:
     """Run the engine; it reads the validator's key from pipes, so that no file holds it."""
-    with contextlib.ExitStack() as held:
-        pipes = [held.enter_context(_readable(_key_file(settings))) for _ in range(2)]
+    with contextlib.ExitStack() as stack:
+        pipes = [stack.enter_context(_pipe_with(_key_file(settings))) for _ in range(2)]
         try:
-            _furnish(home, _config(settings, sockets, pipes), _genesis(agreement))
+            _write_home(home, _config(settings, sockets, pipes), _genesis(agreement))
             engine = subprocess.Popen(  # noqa: S603 - the engine that was found
                 (str(binary), "node", "--home", str(home)),
                 stdin=subprocess.DEVNULL,
-                stdout=held.enter_context((home / "log").open("ab")),
+                stdout=stack.enter_context((home / "log").open("ab")),
                 stderr=subprocess.STDOUT,
                 pass_fds=pipes,
                 start_new_session=True,
@@ -134,23 +134,23 @@ def _started(
     try:
         yield engine
     finally:
-        engine.kill()  # What it has voted is on disk; an orderly end would ask this very loop.
+        engine.kill()  # Its votes are on disk, and a clean shutdown would call this blocked loop.
         engine.wait()
 
 
 @contextlib.contextmanager
-def _readable(octets: bytes) -> Iterator[int]:
-    """Yield a descriptor from which a few octets can be read once."""
+def _pipe_with(data: bytes) -> Iterator[int]:
+    """Yield a descriptor from which a few bytes can be read once."""
     reading, writing = os.pipe()
     with os.fdopen(writing, "wb") as pipe:
-        pipe.write(octets)
+        pipe.write(data)
     try:
         yield reading
     finally:
         os.close(reading)
 
 
-def _furnish(home: Path, config: str, genesis: dict[str, Any]) -> None:
+def _write_home(home: Path, config: str, genesis: dict[str, Any]) -> None:
     for folder in ("config", "data"):
         (home / folder).mkdir(parents=True, exist_ok=True, mode=0o700)
     write_private(home / "config/config.toml", config.encode())
@@ -161,12 +161,12 @@ def _furnish(home: Path, config: str, genesis: dict[str, Any]) -> None:
 
 
 def _config(settings: Settings, sockets: Path, pipes: Sequence[int]) -> str:
-    """Return the engine's ``config.toml``; what is not in it has the engine's default."""
+    """Return the engine's ``config.toml``; omitted keys have their defaults."""
     peers = [
-        f"{node_id_of(peer.verify_key)}@{_place(peer.host, peer.port)}"
+        f"{node_id_of(peer.verify_key)}@{_engine_address(peer.host, peer.port)}"
         for peer in settings.peers(frozenset({"validator"}))
     ]
-    own = {
+    overrides = {
         "": {
             "proxy_app": f"unix://{sockets / 'application'}",
             "priv_validator_key_file": f"/dev/fd/{pipes[0]}",
@@ -174,7 +174,7 @@ def _config(settings: Settings, sockets: Path, pipes: Sequence[int]) -> str:
         },
         "rpc": {"laddr": f"unix://{sockets / 'rpc'}"},
         "p2p": {
-            "laddr": f"tcp://{_place(settings.listen_host, settings.me.port)}",
+            "laddr": f"tcp://{_engine_address(settings.listen_host, settings.me.port)}",
             "persistent_peers": ",".join(peers),
         },
     }
@@ -182,12 +182,12 @@ def _config(settings: Settings, sockets: Path, pipes: Sequence[int]) -> str:
     for section, tuned in TUNED.items():
         lines += [f"[{section}]"] if section else []
         lines += [f"{key} = {value}" for key, value in tuned.items()]
-        lines += [f"{key} = {json.dumps(text)}" for key, text in own.get(section, {}).items()]
+        lines += [f"{key} = {json.dumps(text)}" for key, text in overrides.get(section, {}).items()]
     return "\n".join(lines) + "\n"
 
 
-def _place(host: str, port: int | None) -> str:
-    """Return where the engine of a validator listens."""
+def _engine_address(host: str, port: int | None) -> str:
+    """Return the address on which a validator's engine listens."""
     return f"{f'[{host}]' if ':' in host else host}:{(port or 0) + ENGINE_PORT}"
 
 
@@ -206,8 +206,8 @@ def _genesis(agreement: LedgerAgreement) -> dict[str, Any]:
             "validator": {"pub_key_types": ["ed25519"]},
         },
         "validators": [
-            {"pub_key": _key("Pub", one.verify_key), "power": "1", "name": one.node}
-            for one in agreement.genesis.replicas
+            {"pub_key": _key("Pub", replica.verify_key), "power": "1", "name": replica.node}
+            for replica in agreement.genesis.replicas
         ],
     }
 
@@ -218,5 +218,5 @@ def _key_file(settings: Settings) -> bytes:
     return json.dumps({"priv_key": _key("Priv", pair)}).encode()
 
 
-def _key(half: str, octets: bytes) -> dict[str, str]:
-    return {"type": f"tendermint/{half}KeyEd25519", "value": base64.b64encode(octets).decode()}
+def _key(key_type: str, data: bytes) -> dict[str, str]:
+    return {"type": f"tendermint/{key_type}KeyEd25519", "value": base64.b64encode(data).decode()}

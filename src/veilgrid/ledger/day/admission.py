@@ -31,15 +31,15 @@ class Admission(msgspec.Struct, frozen=True, array_like=True):
 
 
 def add_ballot(
-    held: Admission, validator: str, *, is_accepted: bool, reason: str, quorum: int
+    admission: Admission, validator: str, *, is_accepted: bool, reason: str, quorum: int
 ) -> Admission | None:
     """Return the admission with one more ballot; None if this ballot does not count."""
-    before = held.ballots.get(validator)
-    if before is False or before is is_accepted or held.verdict is False:
+    before = admission.ballots.get(validator)
+    if before is False or before is is_accepted or admission.verdict is False:
         return None
-    ballots = {**held.ballots, validator: is_accepted}
+    ballots = {**admission.ballots, validator: is_accepted}
     if sum(ballots.values()) >= quorum:
         return Admission(ballots, True)
     if sum(not ballot for ballot in ballots.values()) >= quorum:
         return Admission(ballots, False, reason)
-    return Admission(ballots, held.verdict)
+    return Admission(ballots, admission.verdict)

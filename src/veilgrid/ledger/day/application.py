@@ -63,7 +63,7 @@ from veilgrid.ledger.pbft.service import Context
 
 _DAYS_MAX: Final = 8
 _ROUNDS_MAX: Final = 4
-"""So many times as there are workers a task is drawn for while all of them are late."""
+"""The number of times that a task may go through all workers while every one of them is late."""
 _ELAPSED_MAX_MS: Final = 1 << 31
 
 replace = msgspec.structs.replace
@@ -76,7 +76,7 @@ Step = tuple[LedgerState, Result]
 
 
 def reject(state: LedgerState, reason: str) -> Step:
-    """Return that nothing changed, and why."""
+    """Return the unchanged state and a rejection with its reason."""
     return state, Refused(reason)
 
 
@@ -97,21 +97,21 @@ class DayApplication:
     keys: Mapping[str, bytes] = field(default_factory=dict)
 
     def genesis(self) -> LedgerState:
-        """Return the state before anything happened."""
+        """Return the initial state."""
         return LedgerState(performance={worker: Performance() for worker in self.roles.workers})
 
     def encode(self, state: LedgerState) -> bytes:
         """Return the canonical bytes of a state."""
         return _encode_state(state)
 
-    def decode(self, octets: bytes) -> LedgerState:
+    def decode(self, data: bytes) -> LedgerState:
         """Return the state that these bytes encode."""
-        return _decode_state(octets)
+        return _decode_state(data)
 
     def apply(
         self, state: LedgerState, context: Context, operation: bytes
     ) -> tuple[LedgerState, bytes]:
-        """Return the next state and the encoded result; no error, no fractions [ledger 9.1]."""
+        """Return the next state and the encoded result; this never raises [ledger 9.1]."""
         decoded = decode_operation(operation)
         if decoded is None:
             return state, encode(Refused("not an operation"))
@@ -169,8 +169,8 @@ class DayApplication:
 
     # -- admission [ledger 9.5] ------------------------------------------------------------------
 
-    def _is_admitted(self, day: LedgerDay, who: str) -> bool:
-        admission = day.admissions.get(who)
+    def _is_admitted(self, day: LedgerDay, participant: str) -> bool:
+        admission = day.admissions.get(participant)
         return admission is not None and admission.verdict is True
 
     def _ineligible_workers(self, day: LedgerDay) -> set[str]:
@@ -181,23 +181,23 @@ class DayApplication:
         return {*day.banned, *(worker for worker in workers if not self._is_admitted(day, worker))}
 
     def _admit(self, state: LedgerState, context: Context, operation: Admit) -> Step:
-        day, who = state.days.get(operation.day), operation.who
+        day, participant = state.days.get(operation.day), operation.who
         if day is None or not self._may_vote(state, context.client):
             return reject(state, "not a validator of an open day")
         if not self.roles.is_attested:
             return reject(state, "this ledger asks for no evidence")
-        if who == context.client or who not in (
+        if participant == context.client or participant not in (
             *day.present,
             *self.roles.workers,
             *self.roles.validators,
         ):
             return reject(state, "nobody whose evidence is asked for")
-        is_named = is_digest(operation.evidence) or not (
+        has_digest = is_digest(operation.evidence) or not (
             operation.is_accepted or operation.evidence
         )
-        if not is_named or len(operation.reason) > REASON_LENGTH_MAX:
+        if not has_digest or len(operation.reason) > REASON_LENGTH_MAX:
             return reject(state, "no digest, or too long a reason")
-        admission = day.admissions.get(who, Admission())
+        admission = day.admissions.get(participant, Admission())
         following = add_ballot(
             admission,
             context.client,
@@ -207,24 +207,24 @@ class DayApplication:
         )
         if following is None:
             return reject(state, "said before")
-        day = replace(day, admissions={**day.admissions, who: following})
+        day = replace(day, admissions={**day.admissions, participant: following})
         if following.verdict is admission.verdict:
             same = [b for b in following.ballots.values() if b is operation.is_accepted]
             return with_day(state, operation.day, day), Counted(len(same), self.roles.quorum)
         if following.verdict is False:
-            state, day = self._shut_out(state, day, who)
-        result = Settled("admission", who, following.verdict is True)
+            state, day = self._disqualify(state, day, participant)
+        result = Settled("admission", participant, following.verdict is True)
         return with_day(state, operation.day, day), result
 
-    def _shut_out(
-        self, state: LedgerState, day: LedgerDay, who: str
+    def _disqualify(
+        self, state: LedgerState, day: LedgerDay, participant: str
     ) -> tuple[LedgerState, LedgerDay]:
         """Exclude the site, ban the worker or disqualify the validator whose evidence failed."""
-        if who in self.roles.validators:
-            state = replace(state, convicted={**state.convicted, who: "evidence refused"})
-        elif who in day.present:
-            bids = {site: digest for site, digest in day.bids.items() if site != who}
-            day = excluded(replace(day, bids=bids), who, "evidence refused")
+        if participant in self.roles.validators:
+            state = replace(state, convicted={**state.convicted, participant: "evidence refused"})
+        elif participant in day.present:
+            bids = {site: digest for site, digest in day.bids.items() if site != participant}
+            day = excluded(replace(day, bids=bids), participant, "evidence refused")
         return state, day
 
     # -- the beacon [ledger 9.3] -----------------------------------------------------------------
@@ -284,8 +284,8 @@ class DayApplication:
         self, state: LedgerState, name: str, day: LedgerDay, site: str, task: LedgerTask, count: int
     ) -> LedgerTask:
         """Sample more workers by weight, independently of the problem's digest [ledger 9.4]."""
-        taken = {*task.workers, *task.dropped, *self._ineligible_workers(day)}
-        left = [worker for worker in sorted(self.roles.workers) if worker not in taken]
+        unavailable = {*task.workers, *task.dropped, *self._ineligible_workers(day)}
+        left = [worker for worker in sorted(self.roles.workers) if worker not in unavailable]
         workers = list(task.workers)
         for number in range(min(count, len(left))):
             weights = [state.performance[worker].weight for worker in left]
@@ -312,9 +312,9 @@ class DayApplication:
         return with_task(state, operation.day, day, operation.site, task), _DONE
 
     def _verdict(self, state: LedgerState, context: Context, operation: Verdict) -> Step:
-        day, task, why = self._voting(state, context, operation)
+        day, task, reason = self._voting(state, context, operation)
         if day is None or task is None:
-            return reject(state, why)
+            return reject(state, reason)
         if task.solutions.get(operation.worker) != operation.solution:
             return reject(state, "the worker has submitted no such solution")
         if operation.worker in task.accepted:
@@ -342,9 +342,9 @@ class DayApplication:
         return state, Settled("solution", operation.worker, is_accepted=True)
 
     def _late(self, state: LedgerState, context: Context, operation: Late) -> Step:
-        day, task, why = self._voting(state, context, operation)
+        day, task, reason = self._voting(state, context, operation)
         if day is None or task is None:
-            return reject(state, why)
+            return reject(state, reason)
         if operation.worker in task.accepted:
             return reject(state, "its solution was accepted")
         if operation.attempt != task.attempt:
@@ -376,34 +376,34 @@ class DayApplication:
         operation: Verdict | Late,
         day: LedgerDay,
         task: LedgerTask,
-        why: str,
+        reason: str,
     ) -> Step:
         """Reassign a task to another worker. A worker with a wrong solution is banned."""
         worker = operation.worker
         task = replace(
             task,
             workers=tuple(other for other in task.workers if other != worker),
-            dropped=self._workers_to_skip(day, task, worker, why),
+            dropped=self._workers_to_skip(day, task, worker, reason),
             solutions={w: s for w, s in task.solutions.items() if w != worker},
         )
-        if why == "wrong":
+        if reason == "wrong":
             state = update_performance(state, worker, Performance.wrong)
             day = replace(day, banned=tuple(sorted({*day.banned, worker})))
         else:
             state = update_performance(state, worker, Performance.late)
         task = self._assign_workers(state, operation.day, day, operation.site, task, 1)
         state = with_task(state, operation.day, day, operation.site, task)
-        return state, Settled(why, worker, is_accepted=False, workers=task.workers)
+        return state, Settled(reason, worker, is_accepted=False, workers=task.workers)
 
     def _workers_to_skip(
-        self, day: LedgerDay, task: LedgerTask, worker: str, why: str
+        self, day: LedgerDay, task: LedgerTask, worker: str, reason: str
     ) -> tuple[str, ...]:
         """Return the workers to skip. If all were late, only the last one is skipped."""
         dropped = (*task.dropped, worker)
         able = (
             {*self.roles.workers}
             - self._ineligible_workers(day)
-            - ({worker} if why == "wrong" else set())
+            - ({worker} if reason == "wrong" else set())
         )
         if able - {*dropped, *task.workers}:
             return dropped
@@ -414,26 +414,30 @@ class DayApplication:
     # -- absence, iterations, settlement ---------------------------------------------------------
 
     def _absent(self, state: LedgerState, context: Context, operation: Absent) -> Step:
-        day, who = state.days.get(operation.day), operation.who
+        day, participant = state.days.get(operation.day), operation.who
         if day is None or not self._may_vote(state, context.client):
             return reject(state, "not a validator of an open day")
-        is_silent = who in day.seals and not day.beacon and who not in (*day.reveals, *day.missing)
-        if not is_silent and who not in day.present:
+        is_silent = (
+            participant in day.seals
+            and not day.beacon
+            and participant not in (*day.reveals, *day.missing)
+        )
+        if not is_silent and participant not in day.present:
             return reject(state, "neither a present site nor an unrevealed seal")
         if not is_silent and (day.is_bidding or day.settlement is not None):
             return reject(state, "sites are missed between bidding and settlement")
-        key = f"absent {who}"
+        key = f"absent {participant}"
         day, votes = cast(day, key, context.client, b"")
         if len(votes) < self.roles.quorum:
             return with_day(state, operation.day, day), Counted(len(votes), self.roles.quorum)
         day = forget(day, key)
         if is_silent:
-            day = replace(day, missing=tuple(sorted({*day.missing, who})))
+            day = replace(day, missing=tuple(sorted({*day.missing, participant})))
             state, result = self._fix(state, context, operation.day, day)
             is_fixed = isinstance(result, Fixed)
-            return state, result if is_fixed else Settled("seal", who, is_accepted=False)
-        day = excluded(day, who, "absent")
-        return with_day(state, operation.day, day), Settled("site", who, is_accepted=False)
+            return state, result if is_fixed else Settled("seal", participant, is_accepted=False)
+        day = excluded(day, participant, "absent")
+        return with_day(state, operation.day, day), Settled("site", participant, is_accepted=False)
 
     def _propose_iteration(
         self, state: LedgerState, context: Context, operation: ProposeIteration
@@ -453,7 +457,7 @@ class DayApplication:
         ):
             return reject(state, "a present site has no accepted solution yet")
         if operation == day.proposal:
-            return state, _DONE  # Its operator has started again; the ballots on it stand.
+            return state, _DONE  # The operator has restarted; the earlier ballots still count.
         day = replace(forget(day, "proposal"), proposal=operation)
         return with_day(state, operation.day, day), _DONE
 
@@ -475,7 +479,7 @@ class DayApplication:
         if sum(amount for _, amount in operation.payments) != 0:
             return reject(state, "payments do not sum to zero")
         if operation == day.proposal:
-            return state, _DONE  # Its operator has started again; the ballots on it stand.
+            return state, _DONE  # The operator has restarted; the earlier ballots still count.
         day = replace(forget(day, "proposal"), proposal=operation)
         return with_day(state, operation.day, day), _DONE
 
@@ -511,15 +515,15 @@ class DayApplication:
     # -- evidence --------------------------------------------------------------------------------
 
     def _evidence(self, state: LedgerState, _context: Context, operation: Equivocation) -> Step:
-        """Convict a validator by its own signatures; it votes on nothing any more."""
+        """Convict a validator by its own signatures; its votes no longer count."""
         accusation = operation.accusation
         if accusation.culprit in state.convicted:
             return reject(state, "convicted before")
         key = self.keys.get(accusation.culprit)
         first, second = accusation.digests
         kinds = ("pre-prepare", "prepare", "commit")
-        is_shown = accusation.kind in kinds and first != second
-        if not is_shown or not all(
+        is_conflict = accusation.kind in kinds and first != second
+        if not is_conflict or not all(
             self.notary.check(
                 key, accusation.kind, signature, accusation.view, accusation.sequence, digest
             )
@@ -530,8 +534,8 @@ class DayApplication:
         state = replace(state, convicted=convicted)
         return state, Settled("evidence", accusation.culprit, is_accepted=True)
 
-    def _may_vote(self, state: LedgerState, who: str) -> bool:
-        return who in self.roles.validators and who not in state.convicted
+    def _may_vote(self, state: LedgerState, participant: str) -> bool:
+        return participant in self.roles.validators and participant not in state.convicted
 
 
 _STEPS: Final[dict[type, Callable[..., Step]]] = {

@@ -18,7 +18,7 @@ EVIDENCE_LENGTH_MAX: Final = 2 << 20
 NONCE_LENGTH_MAX: Final = 64
 
 Quote = Callable[[bytes, bytes], bytes]
-"""From a public key and a nonce to evidence, bytes: what a process asks of its machine."""
+"""A function that turns a public key and a nonce into the attestation evidence of this host."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -41,15 +41,15 @@ class Judgement:
 class Assessor(Protocol):
     """A verifier of evidence with its own clock, policy and nonces [attestation 8]."""
 
-    def ask(self, who: str, public_key: bytes) -> bytes | None:
-        """Return the nonce to challenge ``who`` with, or None while its admission is valid."""
+    def ask(self, participant: str, public_key: bytes) -> bytes | None:
+        """Return the nonce for a challenge, or None while the admission is still valid."""
         ...
 
-    def judge(self, who: str, nonce: bytes, evidence: bytes) -> Judgement | None:
+    def judge(self, participant: str, nonce: bytes, evidence: bytes) -> Judgement | None:
         """Verify an answer, or return None if it does not belong to the latest challenge."""
         ...
 
-    def lapsed(self, who: str) -> Judgement | None:
+    def lapsed(self, participant: str) -> Judgement | None:
         """Return a rejection if an admission has ended and no new evidence has arrived."""
         ...
 
@@ -69,27 +69,27 @@ class Attested:
         self._machine, self._me, self._agreement, self._quote = machine, me, agreement, quote
 
     def __getattr__(self, name: str) -> Any:
-        """Look into the machine, as checkers and reports do."""
+        """Expose the attributes of the wrapped machine to checkers and reports."""
         if name == "_machine":
             raise AttributeError(name)
         return getattr(self._machine, name)
 
     def handle(self, event: Event) -> list[Effect]:
-        """Answer a challenge; everything else is the machine's."""
+        """Answer a challenge; pass all other events to the wrapped machine."""
         match event:
             case Received(sender, Challenge() as challenge):
-                return self._show(sender, challenge)
+                return self._present_evidence(sender, challenge)
         effects: list[Effect] = self._machine.handle(event)
         return effects
 
-    def _show(self, sender: NodeId, challenge: Challenge) -> list[Effect]:
-        who, agreement = challenge.who, self._agreement
-        if sender not in agreement.validators or home_of(agreement, who) != self._me:
+    def _present_evidence(self, sender: NodeId, challenge: Challenge) -> list[Effect]:
+        participant, agreement = challenge.who, self._agreement
+        if sender not in agreement.validators or home_of(agreement, participant) != self._me:
             return []
         if not 16 <= len(challenge.nonce) <= NONCE_LENGTH_MAX:
             return []
         evidence = self._quote(agreement.keys[self._me], challenge.nonce)
-        return [Send(sender, Shown(who, challenge.nonce, evidence))]
+        return [Send(sender, Shown(participant, challenge.nonce, evidence))]
 
 
 class AttestingValidator(Attested):
@@ -106,8 +106,8 @@ class AttestingValidator(Attested):
     ) -> None:
         super().__init__(machine, me, agreement, quote)
         self._assessor = assessor
-        self._said: dict[str, bool] = {}
-        self._has_asked = False
+        self._votes: dict[str, bool] = {}
+        self._has_challenged = False
 
     def handle(self, event: Event) -> list[Effect]:
         """Send challenges when the day opens and on retransmission, and verify the answers."""
@@ -116,55 +116,58 @@ class AttestingValidator(Attested):
                 return self._on_shown(sender, shown)
         effects = super().handle(event)
         is_due = isinstance(event, TimerFired) and event.name in (START, AGAIN)
-        if self.view.is_open and (is_due or not self._has_asked):
-            self._has_asked = True
-            effects += self._ask()
+        if self.view.is_open and (is_due or not self._has_challenged):
+            self._has_challenged = True
+            effects += self._send_challenges()
         return effects
 
     def _admissions(self) -> dict[str, Admission]:
         day = self.replica.service.state.days.get(self._agreement.day)
         return dict(day.admissions) if day is not None else {}
 
-    def _ask(self) -> list[Effect]:
+    def _send_challenges(self) -> list[Effect]:
         effects: list[Effect] = []
         agreement, admissions = self._agreement, self._admissions()
         subjects = (*agreement.clients, *agreement.workers, *agreement.validators)
-        for who in [
+        for participant in [
             subject
             for subject in subjects
             if subject != self._me and subject not in self.view.excluded
         ]:
-            admission = admissions.get(who, Admission())
+            admission = admissions.get(participant, Admission())
             if admission.verdict is False:
                 continue
-            if self._said.get(who, admission.ballots.get(self._me)) is False:
+            if self._votes.get(participant, admission.ballots.get(self._me)) is False:
                 continue
-            home = agreement.home(who)
-            nonce = self._assessor.ask(who, agreement.keys[home])
-            lapsed = self._assessor.lapsed(who)
+            home = agreement.home(participant)
+            nonce = self._assessor.ask(participant, agreement.keys[home])
+            lapsed = self._assessor.lapsed(participant)
             if lapsed is not None:
-                effects += self._cast_vote(who, lapsed)
+                effects += self._cast_vote(participant, lapsed)
             elif nonce is not None:
-                effects.append(Send(home, Challenge(who, nonce)))
+                effects.append(Send(home, Challenge(participant, nonce)))
         return effects
 
     def _on_shown(self, sender: NodeId, response: Shown) -> list[Effect]:
-        who, agreement = response.who, self._agreement
-        if home_of(agreement, who) != sender or len(response.evidence) > EVIDENCE_LENGTH_MAX:
+        participant, agreement = response.who, self._agreement
+        if (
+            home_of(agreement, participant) != sender
+            or len(response.evidence) > EVIDENCE_LENGTH_MAX
+        ):
             return []
-        judgement = self._assessor.judge(who, response.nonce, response.evidence)
-        return [] if judgement is None else self._cast_vote(who, judgement)
+        judgement = self._assessor.judge(participant, response.nonce, response.evidence)
+        return [] if judgement is None else self._cast_vote(participant, judgement)
 
-    def _cast_vote(self, who: str, judgement: Judgement) -> list[Effect]:
+    def _cast_vote(self, participant: str, judgement: Judgement) -> list[Effect]:
         """Submit a vote, unless the same vote is already recorded or in flight."""
-        recorded_vote = self._admissions().get(who, Admission()).ballots.get(self._me)
-        previous_vote = self._said.get(who, recorded_vote)
+        recorded_vote = self._admissions().get(participant, Admission()).ballots.get(self._me)
+        previous_vote = self._votes.get(participant, recorded_vote)
         if previous_vote is False or previous_vote is judgement.is_accepted:
             return []
-        self._said[who] = judgement.is_accepted
+        self._votes[participant] = judgement.is_accepted
         ballot = Admit(
             self._agreement.day,
-            who,
+            participant,
             judgement.evidence,
             judgement.is_accepted,
             judgement.reason[:REASON_LENGTH_MAX],
@@ -173,8 +176,10 @@ class AttestingValidator(Attested):
         return effects
 
 
-def home_of(agreement: LedgerAgreement, who: str) -> NodeId | None:
-    """Return the process that attests for ``who``, or None if ``who`` is not attested."""
-    if who in agreement.clients:
-        return agreement.home(who)
-    return NodeId(who) if who in (*agreement.workers, *agreement.validators) else None
+def home_of(agreement: LedgerAgreement, participant: str) -> NodeId | None:
+    """Return the process that attests for ``participant``, or None if it is not attested."""
+    if participant in agreement.clients:
+        return agreement.home(participant)
+    return (
+        NodeId(participant) if participant in (*agreement.workers, *agreement.validators) else None
+    )

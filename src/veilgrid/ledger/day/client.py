@@ -26,7 +26,7 @@ from veilgrid.signature import Signs
 
 SECOND_NS: Final = 1_000_000_000
 AGAIN: Final = "again"
-"""Name of the timer at which everybody asks again for what it misses."""
+"""The name of the timer on which each participant requests missing data again."""
 _GATHERED: Final = "operations"
 _OPERATIONS_MAX: Final = 200
 
@@ -91,7 +91,7 @@ class LedgerAgreement(msgspec.Struct, frozen=True):
 
     @property
     def genesis(self) -> Configuration:
-        """The ledger's first configuration: validators, and everybody else as its client."""
+        """The ledger's first configuration: validators, with all other participants as clients."""
         others = [self.operator, *self.workers]
         sites = [Member(client_of(bus), self.keys[self.groups[bus]]) for bus in self.buses]
         return Configuration(
@@ -111,12 +111,12 @@ class LedgerAgreement(msgspec.Struct, frozen=True):
 
     @property
     def clients(self) -> tuple[str, ...]:
-        """Ledger names of all sites, in bus order."""
+        """The ledger names of all sites, in bus order."""
         return tuple(client_of(bus) for bus in self.buses)
 
     @property
     def members(self) -> tuple[str, ...]:
-        """Ledger names of the sites with a choice, in bus order."""
+        """The ledger names of the flexible sites, in bus order."""
         return tuple(client_of(self.buses[index]) for index in self.flexible)
 
 
@@ -143,10 +143,10 @@ class Clients:
         signer: Signs,
         records: Sequence[Any],
     ) -> None:
-        genesis, patience = agreement.genesis, agreement.patience
+        genesis, timeouts = agreement.genesis, agreement.patience
         self._clients: dict[str, Client] = {}
         self._waiting: dict[str, list[bytes]] = {}
-        self._delay_ns, self._is_gathering = patience.batch_ns, False
+        self._delay_ns, self._is_gathering = timeouts.batch_ns, False
         for name in names:
             client_records = [
                 r.record for r in records if isinstance(r, ClientRecord) and r.client == name
@@ -156,7 +156,7 @@ class Clients:
                 genesis,
                 signer,
                 client_records,
-                patience_ns=patience.client_ns,
+                patience_ns=timeouts.client_ns,
                 asks_all=agreement.has_engine,
             )
             self._waiting[name] = []
@@ -166,7 +166,7 @@ class Clients:
         return [
             effect
             for name, client in self._clients.items()
-            for effect in self._own(name, client.handle(TimerFired(START)))
+            for effect in self._adapt_effects(name, client.handle(TimerFired(START)))
         ]
 
     def submit(self, name: str, *operations: Operation) -> list[Effect]:
@@ -183,19 +183,21 @@ class Clients:
         return self._flush(name)
 
     def handle(self, event: Received | TimerFired) -> list[Effect] | None:
-        """Take an event of the clients; None if it is none."""
+        """Handle an event that concerns the clients; return None for any other."""
         match event:
             case TimerFired(name) if name == _GATHERED:
                 self._is_gathering = False
                 return [effect for client in self._clients for effect in self._flush(client)]
             case TimerFired(name) if name.startswith(TIMER + " "):
-                own = name.removeprefix(TIMER + " ")
-                if own not in self._clients:
+                client_name = name.removeprefix(TIMER + " ")
+                if client_name not in self._clients:
                     return []
-                return self._own(own, self._clients[own].handle(TimerFired(TIMER)))
-            case Received(_, Reply(client=own)) if own in self._clients:
-                effects = self._own(own, self._clients[own].handle(event))
-                return effects if self._is_gathering else [*effects, *self._flush(own)]
+                return self._adapt_effects(
+                    client_name, self._clients[client_name].handle(TimerFired(TIMER))
+                )
+            case Received(_, Reply(client=client_name)) if client_name in self._clients:
+                effects = self._adapt_effects(client_name, self._clients[client_name].handle(event))
+                return effects if self._is_gathering else [*effects, *self._flush(client_name)]
             case Received(_, Reply()):
                 return []
         return None
@@ -205,9 +207,9 @@ class Clients:
         if not waiting or client.open_count:
             return []
         now, self._waiting[name] = waiting[:_OPERATIONS_MAX], waiting[_OPERATIONS_MAX:]
-        return self._own(name, client.submit(tuple(now)))
+        return self._adapt_effects(name, client.submit(tuple(now)))
 
-    def _own(self, name: str, effects: list[Effect]) -> list[Effect]:
+    def _adapt_effects(self, name: str, effects: list[Effect]) -> list[Effect]:
         remaining: list[Effect] = []
         for effect in effects:
             match effect:
@@ -243,7 +245,7 @@ class LedgerClient:
         return [*self.clients.start(), *self.again()]
 
     def again(self) -> list[Effect]:
-        """Ask for records that may be missing, and come back later."""
+        """Request records that may be missing, and set the timer for the next request."""
         ask = FetchRecords(self._follower.position)
         return [
             *(Send(NodeId(name), ask) for name in self.agreement.validators),
@@ -251,7 +253,7 @@ class LedgerClient:
         ]
 
     def handle(self, event: Received | TimerFired) -> list[Effect] | None:
-        """Take an event of clients or records; None if it concerns neither."""
+        """Handle an event that concerns clients or records; return None for any other."""
         match event:
             case Received(sender, Bulletin() as bulletin):
                 for record in self._follower.take(sender, bulletin):
@@ -261,7 +263,7 @@ class LedgerClient:
 
 
 def send_all(names: Iterable[str], message: Any) -> list[Effect]:
-    """Return one message to several."""
+    """Return the effects that send one message to several receivers."""
     return [Send(NodeId(name), message) for name in names]
 
 

@@ -56,7 +56,7 @@ from veilgrid.signature import Signer, Signs
 OPERATOR: Final = "operator"
 
 ONE_AT_A_TIME: Final = ReplicaSettings(pipeline=1)
-"""What waits while a batch is under way goes into one batch: fewer of them to sign."""
+"""With one batch in flight, all waiting requests share the next, which saves signatures."""
 
 
 class _VotingReplica(NamedTuple):
@@ -101,8 +101,8 @@ class InMemoryLedger:
         self.day, self.step = day, 1
         self._validators = tuple(validators)
         clients = [OPERATOR, *(client_of(site) for site in bids)]
-        drawn = {n: Signer(Secret(randomness.octets(32))) for n in (*validators, *clients)}
-        signers = {**drawn, **workers}
+        generated = {n: Signer(Secret(randomness.octets(32))) for n in (*validators, *clients)}
+        signers = {**generated, **workers}
 
         def members(names: Sequence[str]) -> tuple[Member, ...]:
             return tuple(Member(name, signers[name].verify_key) for name in names)
@@ -126,7 +126,7 @@ class InMemoryLedger:
 
     @property
     def quorum(self) -> int:
-        """Votes that decide."""
+        """The number of votes that decide."""
         return self._roles.quorum
 
     @property
@@ -146,16 +146,22 @@ class InMemoryLedger:
         self.write({OPERATOR: [CloseBids(day)]})
         self.write({n: [RevealBeacon(day, v)] for n, v in values.items()})
 
-    def write(self, said: Mapping[str, Sequence[Operation]]) -> dict[str, list[Result]]:
-        """Have operations of several writers ordered and executed; return results by writer.
+    def write(
+        self, operations_by_writer: Mapping[str, Sequence[Operation]]
+    ) -> dict[str, list[Result]]:
+        """Order and execute the operations of several writers; return the results by writer.
 
         Raises
         ------
         RunAborted
-            The ledger refused one.
+            The ledger rejected an operation.
         """
         raw_results = self._order_operations(
-            {n: [encode(operation) for operation in batch] for n, batch in said.items() if batch}
+            {
+                n: [encode(operation) for operation in batch]
+                for n, batch in operations_by_writer.items()
+                if batch
+            }
         )
         results = {
             name: [decode_result(operation) for operation in outputs]
@@ -234,5 +240,5 @@ class InMemoryLedger:
 
 
 def digest_of_records(parts: Sequence[bytes]) -> bytes:
-    """Return one digest of several."""
+    """Combine several digests into one."""
     return hashlib.sha256(b"masked step 1 " + b"".join(parts)).digest()

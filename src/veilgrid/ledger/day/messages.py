@@ -35,7 +35,7 @@ class Shown(msgspec.Struct, frozen=True, tag=True):
 
 
 MESSAGES = LEDGER_MESSAGES | Bulletin | FetchRecords | Challenge | Shown
-"""The union that crosses the links of any day on a ledger."""
+"""The message types that every day on a ledger uses."""
 
 
 class ClientRecord(msgspec.Struct, frozen=True, tag="Seated"):

@@ -11,7 +11,7 @@ import msgspec
 from veilgrid.ledger.pbft.messages import DIGEST_LENGTH, Accusation, digest_of, encode
 
 MONEY_MAX: Final = 1 << 53
-"""Bound of an amount in micro-units, and of a residual in units of 1e-9 per unit."""
+"""The upper bound of an amount in micro-units, and of a residual in units of 1e-9 per unit."""
 NAME_LENGTH_MAX: Final = 100
 REVEAL_LENGTH: Final = 32
 SITE_COUNT_MAX: Final = 10_000
@@ -234,23 +234,23 @@ _operations = msgspec.msgpack.Decoder(Operation)
 _results = msgspec.msgpack.Decoder(Result)
 
 
-def decode_operation(octets: bytes) -> Operation | None:
-    """Return the operation, None if these bytes are none."""
+def decode_operation(data: bytes) -> Operation | None:
+    """Decode an operation; return None if the bytes are malformed."""
     try:
-        operation: Operation = _operations.decode(octets)
+        operation: Operation = _operations.decode(data)
     except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
         return None
     return operation
 
 
-def decode_result(octets: bytes) -> Result:
+def decode_result(data: bytes) -> Result:
     """Decode the result of an operation."""
-    result: Result = _results.decode(octets)
+    result: Result = _results.decode(data)
     return result
 
 
 def seal_of(value: bytes, validator: str, day: str) -> bytes:
-    """Return the seal of a random value."""
+    """Return the commitment to a random value."""
     return digest_of("seal", encode((day, validator, value)))
 
 
@@ -259,11 +259,11 @@ def subject_of(proposal: ProposeIteration | ProposeSettlement) -> bytes:
     return digest_of("proposal", encode(proposal))
 
 
-def is_digest(octets: bytes) -> bool:
+def is_digest(data: bytes) -> bool:
     """Return whether this has the length of a digest."""
-    return len(octets) == DIGEST_LENGTH
+    return len(data) == DIGEST_LENGTH
 
 
 def residual_of(value: float) -> int:
-    """Return a residual in units of 1e-9 per unit, as records have it."""
+    """Return a residual in units of 1e-9 per unit, as records store it."""
     return int(min(max(value, 0.0) * 1e9, float(MONEY_MAX)))

@@ -82,18 +82,18 @@ class DayReplica:
         tells_all: bool = True,
     ) -> None:
         self.me, self.agreement, self.tells_all = me, agreement, tells_all
-        genesis, patience = agreement.genesis, agreement.patience
+        genesis, timeouts = agreement.genesis, agreement.patience
         replica_records = [record for record in records if not isinstance(record, ClientRecord)]
-        given = me, genesis, signer, application_of(agreement), replica_records
+        arguments = me, genesis, signer, application_of(agreement), replica_records
         settings = ReplicaSettings(
-            batch_delay_ns=patience.batch_ns,
-            view_timeout_ns=patience.view_ns,
-            status_ns=patience.status_ns,
+            batch_delay_ns=timeouts.batch_ns,
+            view_timeout_ns=timeouts.view_ns,
+            status_ns=timeouts.status_ns,
         )
         self.replica: Replica | Executor = (
-            Executor(*given, patience.status_ns)
+            Executor(*arguments, timeouts.status_ns)
             if agreement.has_engine
-            else Replica(*given, settings)
+            else Replica(*arguments, settings)
         )
         self.clients = Clients(agreement, [me], signer, records)
         self.view = DayView(agreement.day)
@@ -107,7 +107,9 @@ class DayReplica:
         if isinstance(event, Received) and isinstance(event.message, _VOTES):
             effects = self._step_replica(event)
             if self._position == len(self.replica.service.records):
-                return effects  # Most events are these, and change nothing that it acts on.
+                return (
+                    effects  # Most events are of this kind, and change nothing that needs action.
+                )
         else:
             effects = self._take(event)
         effects += self._follow()
@@ -173,10 +175,10 @@ class DayReplica:
         ]
 
     def _on_folded(self, before: int) -> None:
-        """Take note of one record; ``before`` is the step that it was recorded in."""
+        """React to one applied record; ``before`` is the step that it was recorded in."""
 
     def _once(self, *key: Any) -> bool:
-        """Return whether this is to be done now, for the first time."""
+        """Return True on the first call with a key, and False afterwards."""
         if key in self._done:
             return False
         self._done.add(key)
@@ -202,4 +204,8 @@ class DayReplica:
         """Report the validators that did not reveal their beacon value in time."""
         view, day = self.view, self.agreement.day
         silent = sorted(view.seals - view.reveals - view.given_up) if not view.beacon else []
-        return self.clients.submit(self.me, *(Absent(day, who) for who in silent)) if silent else []
+        return (
+            self.clients.submit(self.me, *(Absent(day, validator) for validator in silent))
+            if silent
+            else []
+        )

@@ -9,7 +9,7 @@ from veilgrid.ledger.day.admission import Admission
 from veilgrid.ledger.day.operations import ProposeIteration, ProposeSettlement
 
 SCORE_MAX: Final = 1 << 20
-"""Reliability of a worker who never failed; everybody begins with half of it."""
+"""The reliability of a worker that has never failed. A new worker has half of it."""
 
 replace = msgspec.structs.replace
 
@@ -35,7 +35,7 @@ class Performance(msgspec.Struct, frozen=True, array_like=True):
         return Performance(self.score // 2, self.elapsed_ms)
 
     def wrong(self) -> "Performance":
-        """Return the performance after a refused solution."""
+        """Return the performance after a rejected solution."""
         return Performance(0, self.elapsed_ms)
 
 
@@ -74,7 +74,7 @@ class LedgerDay(msgspec.Struct, frozen=True):
 
     @property
     def present(self) -> tuple[str, ...]:
-        """Sites that take part."""
+        """The sites that take part."""
         return tuple(site for site in self.sites if site not in self.excluded)
 
 
@@ -97,19 +97,19 @@ class Roles(msgspec.Struct, frozen=True):
 
     @property
     def quorum(self) -> int:
-        """How many validators decide: 2f + 1 of 3f + 1."""
+        """The number of validators that decide: 2f + 1 of 3f + 1."""
         return 2 * ((len(self.validators) - 1) // 3) + 1
 
 
 def with_day(state: LedgerState, name: str, day: LedgerDay) -> LedgerState:
-    """Put a day into the state."""
+    """Return the state with one day replaced."""
     return replace(state, days={**state.days, name: day})
 
 
 def with_task(
     state: LedgerState, name: str, day: LedgerDay, site: str, task: LedgerTask
 ) -> LedgerState:
-    """Put a task of a day into the state."""
+    """Return the state with one task of a day replaced."""
     return with_day(state, name, replace(day, tasks={**day.tasks, site: task}))
 
 
@@ -135,8 +135,8 @@ def forget(day: LedgerDay, key: str) -> LedgerDay:
     return replace(day, votes={name: votes for name, votes in day.votes.items() if name != key})
 
 
-def excluded(day: LedgerDay, who: str, why: str) -> LedgerDay:
+def excluded(day: LedgerDay, site: str, reason: str) -> LedgerDay:
     """Exclude a site and discard the results that were computed with it."""
-    tasks = {site: task for site, task in day.tasks.items() if site != who}
-    excluded = {**day.excluded, who: why}
+    tasks = {name: task for name, task in day.tasks.items() if name != site}
+    excluded = {**day.excluded, site: reason}
     return replace(day, excluded=excluded, tasks=tasks, proposal=None, votes={})

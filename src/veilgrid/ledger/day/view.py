@@ -36,9 +36,9 @@ from veilgrid.ledger.day.operations import (
 from veilgrid.ledger.pbft.service import Record
 
 AHEAD_MAX: Final = 20_000
-"""Records held beyond the first one that is not agreed on yet."""
+"""The limit of records that are buffered beyond the first one without agreement."""
 PART_MAX: Final = 512
-"""Records in one bulletin."""
+"""The limit of records in one bulletin."""
 
 _record = msgspec.msgpack.Decoder(Record).decode
 
@@ -78,7 +78,7 @@ class Follower:
 
 
 def bulletins(records: Sequence[bytes], first: int, parts_max: int = 8) -> list[Bulletin]:
-    """Cut records from a position on into bulletins."""
+    """Split the records from a position on into bulletins."""
     stop = min(len(records), first + parts_max * PART_MAX)
     return [
         Bulletin(start, tuple(records[start : min(start + PART_MAX, stop)]))
@@ -98,7 +98,7 @@ class TaskView:
 
     @property
     def solution(self) -> bytes:
-        """Digest of the accepted solution; empty before."""
+        """The digest of the accepted solution; empty until there is one."""
         return self.solutions.get(self.accepted, b"")
 
 
@@ -147,12 +147,12 @@ class DayView:
         return tuple(site for site in self.sites if site not in self.excluded)
 
     def solution(self, step: int, site: str) -> bytes:
-        """Digest of the accepted solution of a recent step; empty where there is none."""
+        """Return the digest of a recent step's accepted solution; empty if there is none."""
         tasks = self.tasks if step == self.iteration else self.past.get(step, {})
         return tasks[site].solution if site in tasks else b""
 
     def fold(self, record: Record) -> None:
-        """Take one record into account; refused operations change nothing."""
+        """Apply one record; rejected operations change nothing."""
         operation = decode_operation(record.operation)
         if operation is None or getattr(operation, "day", None) != self.day:
             return

@@ -7,7 +7,7 @@ from veilgrid.ledger.pbft.wal_records import Stable, Vouched
 from veilgrid.machine import Decide, Effect, Persist
 
 
-class Stability(ReplicaState):
+class Checkpointing(ReplicaState):
     """The part of a replica that stabilises checkpoints and applies configuration changes."""
 
     def _vouch(self, sequence: int) -> list[Effect]:

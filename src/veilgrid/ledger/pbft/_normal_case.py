@@ -1,7 +1,7 @@
 """Normal-case operation of pBFT: pre-prepare, prepare, commit and execution [ledger 3.1]."""
 
 from veilgrid.errors import invariant
-from veilgrid.ledger.pbft._checkpointing import Stability
+from veilgrid.ledger.pbft._checkpointing import Checkpointing
 from veilgrid.ledger.pbft.messages import (
     BATCH_LENGTH_MAX,
     BATCH_REQUEST_COUNT_MAX,
@@ -26,7 +26,7 @@ from veilgrid.ledger.pbft.window import Slot, contradiction, vote_statement
 from veilgrid.machine import Decide, Effect, NodeId, Persist, Send, SetTimer
 
 
-class Ordering(Stability):
+class NormalCase(Checkpointing):
     """The part of a replica that orders requests within a view and executes them."""
 
     def _on_request(self, sender: NodeId, request: Request) -> list[Effect]:
@@ -41,7 +41,7 @@ class Ordering(Stability):
             return [self._reply(client, number, results)]
         pooled = self._pool.get((client, number))
         if pooled is None:
-            if not self._request_holds(request):
+            if not self._is_valid_request(request):
                 return []
             self._pool[client, number] = request
         elif pooled != request:
@@ -64,11 +64,11 @@ class Ordering(Stability):
         self._is_gathering = False
         return self._resume()
 
-    def _request_holds(self, request: Request) -> bool:
+    def _is_valid_request(self, request: Request) -> bool:
         if not is_bounded(request):
             return False
         if self._pool.get((request.client, request.number)) == request:
-            return True  # Checked when it came.
+            return True  # It was verified when it arrived.
         return self._notary.check(
             self._client_keys.get(request.client),
             "request",
@@ -78,12 +78,13 @@ class Ordering(Stability):
             request.operations,
         )
 
-    def _batch_holds(self, batch: Batch) -> bool:
+    def _is_valid_batch(self, batch: Batch) -> bool:
         requests = batch.requests
         return (
             len(requests) <= BATCH_REQUEST_COUNT_MAX
-            and sum(len(o) for r in requests for o in r.operations) <= BATCH_LENGTH_MAX
-            and all(self._request_holds(request) for request in requests)
+            and sum(len(operation) for r in requests for operation in r.operations)
+            <= BATCH_LENGTH_MAX
+            and all(self._is_valid_request(request) for request in requests)
         )
 
     def _reply(self, client: str, number: int, results: tuple[bytes, ...]) -> Effect:
@@ -108,7 +109,7 @@ class Ordering(Stability):
         return Batch(tuple(chosen))
 
     def _propose(self) -> list[Effect]:
-        """Propose while there is something to order and room for it."""
+        """Propose batches while requests are pending and the window has room."""
         effects: list[Effect] = []
         while (
             self._is_active
@@ -154,15 +155,19 @@ class Ordering(Stability):
         if accepted is not None and accepted.view == view:
             return self._accuse(contradiction("pre-prepare", self.primary, accepted, proposal))
         if self.views.chosen.get(sequence, digest) != digest or proposal.batch is None:
-            return []  # The new view says otherwise.
-        if batch_digest(proposal.batch) != digest or not self._batch_holds(proposal.batch):
+            return []  # The new-view message has chosen another batch.
+        if batch_digest(proposal.batch) != digest or not self._is_valid_batch(proposal.batch):
             return []
         self._accept(proposal)
-        effects = [Persist(Accepted(proposal)), *self._prepare(slot), *self._evidence(slot)]
+        effects = [
+            Persist(Accepted(proposal)),
+            *self._prepare(slot),
+            *self._detect_equivocation(slot),
+        ]
         return [*effects, *self._advance(slot)]
 
     def _prepare(self, slot: Slot) -> list[Effect]:
-        """Vote for the accepted proposal, which must be in the journal before."""
+        """Vote for the accepted proposal, which must already be in the journal."""
         vote = self._own_prepare(slot)
         return self._broadcast(vote)
 
@@ -175,7 +180,7 @@ class Ordering(Stability):
         slot.prepares[self.me] = vote
         return vote
 
-    def _evidence(self, slot: Slot) -> list[Effect]:
+    def _detect_equivocation(self, slot: Slot) -> list[Effect]:
         """Detect equivocation by comparing the proposal with those that other backups got."""
         return [
             effect for vote in list(slot.prepares.values()) for effect in self._compare(slot, vote)
@@ -230,7 +235,7 @@ class Ordering(Stability):
         return self._advance(slot)
 
     def _on_confirmation(self, proof: Confirmation) -> list[Effect]:
-        """Take the proof that others have committed, in whatever view."""
+        """Accept a commit certificate from any view."""
         sequence = proof.sequence
         if not self.window.contains(sequence) or sequence <= self.service.sequence:
             return []
@@ -262,7 +267,7 @@ class Ordering(Stability):
         return effects
 
     def _own_commit(self, slot: Slot) -> Commit:
-        invariant(slot.prepared is not None, "only what is prepared is committed")
+        invariant(slot.prepared is not None, "only a prepared batch is committed")
         statement = vote_statement(slot.prepared)  # type: ignore[arg-type]
         signature = self._notary.sign(self._signer, "commit", *statement)
         vote = Commit(*statement, self.me, signature)
@@ -315,7 +320,7 @@ class Ordering(Stability):
         return effects
 
     def _on_batch(self, batch: Batch) -> list[Effect]:
-        """Take a batch that was asked for: one that a slot names."""
+        """Accept a fetched batch if a slot refers to it."""
         if len(batch.requests) > BATCH_REQUEST_COUNT_MAX:
             return []
         digest = batch_digest(batch)

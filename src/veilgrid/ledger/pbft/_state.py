@@ -1,7 +1,7 @@
 """The state that all parts of a replica share [ledger 3].
 
 A replica is built in layers: this state, checkpoints (``_checkpointing``), normal-case operation
-(``_normal_case``), view changes (``_view_changing``), retransmission and state transfer
+(``_normal_case``), view changes (``_view_change_protocol``), retransmission and state transfer
 (``_state_transfer``), and the dispatcher with the journal (``replica``). Each layer calls only
 those below it, apart from two hooks that are declared here.
 """
@@ -23,7 +23,7 @@ from veilgrid.ledger.pbft.messages import (
 )
 from veilgrid.ledger.pbft.service import Application, Moment, Service
 from veilgrid.ledger.pbft.settings import ReplicaSettings
-from veilgrid.ledger.pbft.view_change import Rules, Views
+from veilgrid.ledger.pbft.view_change_rules import Rules, Views
 from veilgrid.ledger.pbft.window import Window
 from veilgrid.machine import Decide, Effect, NodeId, Send
 from veilgrid.signature import Signs
@@ -69,7 +69,7 @@ class ReplicaState(ABC):
         self._served: tuple[int, bytes] = (-1, b"")
 
     def _configure(self, configuration: Configuration) -> None:
-        """Begin a configuration: its views and rules."""
+        """Switch to a configuration, with its views and validation rules."""
         self.configuration = configuration
         self.views = Views(configuration.first_view)
         boundary = self.steps[-1][0] if self.steps else None
@@ -82,7 +82,7 @@ class ReplicaState(ABC):
 
     @property
     def is_member(self) -> bool:
-        """Whether it votes in the present configuration."""
+        """True if this replica votes in the current configuration."""
         return self.me in self._keys
 
     @property
@@ -92,7 +92,7 @@ class ReplicaState(ABC):
 
     @property
     def lineage(self) -> Lineage | None:
-        """How the newest stable checkpoint follows from the first configuration."""
+        """The proof that the newest stable checkpoint follows from the first configuration."""
         return Lineage(self.steps, self.stable) if self.stable else None
 
     @property
@@ -117,7 +117,7 @@ class ReplicaState(ABC):
         self._accused.add(name)
         return [Decide(accusation)]
 
-    # -- what the parts above do when something below has changed --------------------------------
+    # -- hooks that the higher layers implement --------------------------------------------------
 
     @abstractmethod
     def _resume(self) -> list[Effect]:
@@ -125,4 +125,4 @@ class ReplicaState(ABC):
 
     @abstractmethod
     def _watch(self) -> list[Effect]:
-        """See to it that the timer runs while something waits [ledger 4.1]."""
+        """Keep the view timer running while a request is pending [ledger 4.1]."""

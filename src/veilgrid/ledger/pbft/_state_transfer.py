@@ -3,7 +3,7 @@
 from typing import Final
 
 from veilgrid.errors import invariant
-from veilgrid.ledger.pbft._view_changing import Leaving
+from veilgrid.ledger.pbft._view_change_protocol import ViewChangeProtocol
 from veilgrid.ledger.pbft.checkpoint import part_of
 from veilgrid.ledger.pbft.messages import (
     NOTHING,
@@ -24,7 +24,7 @@ from veilgrid.machine import Decide, Effect, NodeId, Persist, Send, SetTimer
 _RESEND_MAX: Final = 32
 
 
-class CatchingUp(Leaving):
+class StateTransfer(ViewChangeProtocol):
     """The part of a replica that resends lost messages and installs certified snapshots."""
 
     def _on_start(self) -> list[Effect]:
@@ -43,9 +43,9 @@ class CatchingUp(Leaving):
         status = Status(views.view, views.is_changing, self.service.sequence, window.low)
         effects = self._broadcast(status)
         if self.transfer.sequence > self.service.sequence:
-            question = self.transfer.tick()
+            request = self.transfer.tick()
             peer = self._others[self.transfer.peer % len(self._others)]
-            effects += [Send(peer, question)]
+            effects += [Send(peer, request)]
         slot = window.slots.get(self.service.sequence + 1)
         if slot is not None and slot.proof is not None:
             effects += self._execute()
@@ -105,38 +105,38 @@ class CatchingUp(Leaving):
         self.transfer.aim(lineage)
         return []
 
-    def _on_fetch_state(self, sender: NodeId, question: FetchState) -> list[Effect]:
-        moment = self.moments.get(question.sequence)
-        if moment is None or question.sequence != self.window.low:
+    def _on_fetch_state(self, sender: NodeId, request: FetchState) -> list[Effect]:
+        moment = self.moments.get(request.sequence)
+        if moment is None or request.sequence != self.window.low:
             lineage = self.lineage
             return [Send(sender, lineage)] if lineage is not None else []
-        if self._served[0] != question.sequence:
-            self._served = (question.sequence, self.service.snapshot(moment))
-        part = part_of(question.sequence, self._served[1], question.part)
+        if self._served[0] != request.sequence:
+            self._served = (request.sequence, self.service.snapshot(moment))
+        part = part_of(request.sequence, self._served[1], request.part)
         return [Send(sender, part)] if part is not None else []
 
     def _on_state_part(self, part: StatePart) -> list[Effect]:
-        answer = self.transfer.take(part)
-        if answer is None:
+        result = self.transfer.take(part)
+        if result is None:
             return []
         peer = self._others[self.transfer.peer % len(self._others)]
-        if isinstance(answer, FetchState):
-            return [Send(peer, answer)]
+        if isinstance(result, FetchState):
+            return [Send(peer, result)]
         lineage = self.transfer.target
         invariant(lineage is not None, "a snapshot belongs to a target")
         if lineage is None or self.transfer.sequence <= self.service.sequence:
             return []
         first = len(self.service.records)
-        if not self._install(lineage, answer):
-            return []  # A liar's snapshot: the next tick asks somebody else.
-        effects: list[Effect] = [Persist(Installed(lineage, answer))]
+        if not self._install(lineage, result):
+            return []  # The snapshot is forged, so the next tick asks another peer.
+        effects: list[Effect] = [Persist(Installed(lineage, result))]
         missed = tuple(self.service.records[first:])
         effects.append(Decide(CaughtUp(self.service.sequence, first, missed)))
         effects.append(Decide(Anchored(lineage)))
         return [*effects, *self._execute()]
 
     def _install(self, lineage: Lineage, snapshot: bytes) -> bool:
-        """Take over a snapshot if it is the certified one."""
+        """Install a snapshot if it is the certified one."""
         service = self.service.restored(snapshot, lineage.stable.summary)
         if service is None:
             return False

@@ -31,7 +31,7 @@ class Checkpoints:
         return self.votes.get(checkpoint.replica, {}).get(checkpoint.summary.sequence)
 
     def add(self, checkpoint: Checkpoint, quorum: int) -> QuorumCertificate | None:
-        """Keep a vote that was checked; return the certificate if it completes one."""
+        """Store a verified vote; return the certificate if it completes one."""
         replica_votes = self.votes.setdefault(checkpoint.replica, {})
         replica_votes[checkpoint.summary.sequence] = checkpoint
         if len(replica_votes) > _HELD_MAX:
@@ -52,19 +52,19 @@ class Checkpoints:
             self.votes[replica] = {s: vote for s, vote in votes.items() if s > low}
 
     def of(self, replica: str) -> list[Checkpoint]:
-        """Return the votes held of ``replica``, by sequence."""
+        """Return the stored votes of ``replica``, by sequence."""
         return [vote for _, vote in sorted(self.votes.get(replica, {}).items())]
 
 
-def checkpoint_accusation(one: Checkpoint, other: Checkpoint, view: int) -> Accusation:
-    """Return the accusation that two genuine votes on one sequence make."""
+def checkpoint_accusation(first: Checkpoint, second: Checkpoint, view: int) -> Accusation:
+    """Return the accusation that two conflicting signed votes on one sequence prove."""
     return Accusation(
-        one.replica,
+        first.replica,
         "checkpoint",
         view,
-        one.summary.sequence,
-        (summary_digest(one), summary_digest(other)),
-        (one.signature, other.signature),
+        first.summary.sequence,
+        (summary_digest(first), summary_digest(second)),
+        (first.signature, second.signature),
     )
 
 
@@ -92,7 +92,7 @@ class Transfer:
 
     @property
     def sequence(self) -> int:
-        """Sequence of the target, 0 without one."""
+        """The sequence number of the target, or 0 without one."""
         return self.target.stable.summary.sequence if self.target else 0
 
     def aim(self, lineage: Lineage) -> bool:
@@ -103,7 +103,7 @@ class Transfer:
         return True
 
     def tick(self) -> FetchState | None:
-        """Ask again: the same peer if it answers, else the next one."""
+        """Repeat the request, to the same peer if it responds and otherwise to the next."""
         if self.target is None:
             return None
         if not self.is_fresh:
@@ -112,7 +112,7 @@ class Transfer:
         return FetchState(self.sequence, len(self.parts))
 
     def take(self, part: StatePart) -> FetchState | bytes | None:
-        """Return the next question, or the whole snapshot when the last part is there."""
+        """Store a part; return the next request, or the whole snapshot after the last part."""
         if (
             self.target is None
             or part.sequence != self.sequence

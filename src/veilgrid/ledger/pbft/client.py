@@ -114,7 +114,7 @@ class Client:
 
     @property
     def open_count(self) -> int:
-        """How many submissions have no answer yet."""
+        """The number of submissions without a result."""
         return len(self._open) + len(self._waiting)
 
     def handle(self, event: Event) -> list[Effect]:
@@ -191,7 +191,7 @@ class Client:
         del self._open[reply.number], self._replies[reply.number]
         self._patience = 0
         return [
-            Decide(Executed(reply.number, results)),  # First: a crash repeats it, not loses it.
+            Decide(Executed(reply.number, results)),  # First, so that a crash repeats the outcome.
             Persist(Answered(reply.number, results)),
             *self._admit(),
             *self._arm(),

@@ -34,9 +34,9 @@ from veilgrid.machine import (
 from veilgrid.signature import Signs
 
 ENGINE: Final = NodeId("<engine>")
-"""Whom requests are sent to, and who sends :class:`Ordered`; no process can have this name."""
+"""The engine's name as receiver of requests and sender of :class:`Ordered`; no process has it."""
 INTERVAL: Final = 64
-"""Sequences from one checkpoint to the next."""
+"""The number of sequences from one checkpoint to the next."""
 
 
 class Executor:
@@ -118,7 +118,7 @@ class Executor:
         return [Send(NodeId(to), vote) for vote in last for to in self._keys if to != self.me]
 
     def _count(self, vote: Checkpoint) -> list[Effect]:
-        """Keep a vote; a certificate counts once this validator has found the same."""
+        """Store a vote; a certificate counts once this validator has the same summary."""
         certificate = self._votes.add(vote, self.configuration.quorum)
         own_vote = self._votes.held(msgspec.structs.replace(vote, replica=self.me))
         if certificate is None or own_vote is None or own_vote.summary != vote.summary:

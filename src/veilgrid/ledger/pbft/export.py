@@ -76,7 +76,7 @@ class Archive:
     lineage: Lineage | None = None
 
     def add(self, outcome: Any) -> None:
-        """Take note of an outcome; those that add nothing are passed over."""
+        """Add an outcome; irrelevant ones are ignored."""
         match outcome:
             case Confirmed(_, _, first, records) | CaughtUp(_, first, records):
                 if first <= len(self.records):
@@ -114,7 +114,7 @@ def exported(genesis: Configuration, lineage: Lineage, records: list[bytes] | No
 def inclusion_proof(records: list[bytes], index: int) -> bytes:
     """Return the bytes of a proof that the record at ``index`` is among ``records``."""
     tree = MerkleTree(records)
-    invariant(0 <= index < len(records), "the record is there")
+    invariant(0 <= index < len(records), "the record exists")
     return msgspec.json.encode(
         ProofFile(
             format=PROOF_FORMAT,
@@ -161,7 +161,7 @@ class CheckedExport:
 
 
 def check_export(
-    octets: bytes,
+    data: bytes,
     name: str,
     ledger: bytes | None = None,
     verify: Verify = verify_ed25519,
@@ -170,22 +170,22 @@ def check_export(
 
     Parameters
     ----------
-    octets
-        Of the file.
+    data
+        The content of the file.
     name
-        What to call the file in findings.
+        The name of the file in error messages.
     ledger : 32 bytes
-        Expected digest of the first configuration; None believes the file about who the replicas
+        Expected digest of the first configuration; None trusts the file about who the replicas
         were at first.
     verify
-        How a signature is checked.
+        The signature verification function.
 
     Raises
     ------
     InputError
-        The file is no export at all.
+        The file is not an export.
     """
-    file = _decode_file(octets, name, ExportFile, EXPORT_FORMAT)
+    file = _decode_file(data, name, ExportFile, EXPORT_FORMAT)
     genesis: Configuration = _decode_field(file.genesis, name, "genesis", Configuration)
     lineage: Lineage = _decode_field(file.lineage, name, "lineage", Lineage)
     problems: list[str] = []
@@ -233,15 +233,15 @@ def _record_problems(records: list[bytes], lineage: Lineage) -> list[str]:
     return problems
 
 
-def check_proof(octets: bytes, name: str, checked: CheckedExport) -> list[str]:
+def check_proof(data: bytes, name: str, checked: CheckedExport) -> list[str]:
     """Return the reasons why a proof is invalid for a verified export, if there are any.
 
     Raises
     ------
     InputError
-        The file is no proof at all.
+        The file is not a proof.
     """
-    proof = _decode_file(octets, name, ProofFile, PROOF_FORMAT)
+    proof = _decode_file(data, name, ProofFile, PROOF_FORMAT)
     path = [_parse_hex(node, name, "path") for node in proof.path]
     if proof.size != checked.record_count:
         return [f"the proof covers {proof.size} records, but the export has {checked.record_count}"]

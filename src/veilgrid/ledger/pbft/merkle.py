@@ -58,7 +58,7 @@ class MerkleTree:
     def root(self, size: int | None = None) -> bytes:
         """Return the root of the first ``size`` entries; None means all."""
         size = len(self) if size is None else size
-        invariant(0 <= size <= len(self), "a root is of entries that are there")
+        invariant(0 <= size <= len(self), "a root covers only existing entries")
         return self._hash(0, size) if size else EMPTY_ROOT
 
     def inclusion(self, index: int, size: int | None = None) -> list[bytes]:

@@ -24,7 +24,7 @@ REQUEST_LENGTH_MAX: Final = 256 << 10
 BATCH_REQUEST_COUNT_MAX: Final = 256
 BATCH_LENGTH_MAX: Final = 1 << 20
 CLIENT_WINDOW: Final = 16
-"""How many requests of one client may be under way, and how many replies are kept for it."""
+"""The limit of one client's requests in flight, and of the replies cached for it."""
 PART_LENGTH: Final = 512 << 10
 PART_COUNT_MAX: Final = 4096
 VIEW_BITS: Final = 32
@@ -50,7 +50,7 @@ class Configuration(msgspec.Struct, frozen=True, tag=True):
 
     @property
     def fault_max(self) -> int:
-        """How many replicas may deviate."""
+        """The number of Byzantine replicas that are tolerated."""
         return (len(self.replicas) - 1) // 3
 
     @property
@@ -78,7 +78,7 @@ class Configuration(msgspec.Struct, frozen=True, tag=True):
         return digest_of("configuration", encode(self))
 
     def is_sound(self) -> bool:
-        """Return whether sizes, names and keys make sense."""
+        """Return whether sizes, names and keys are valid."""
         names = [member.node for member in (*self.replicas, *self.clients)]
         keys = [member.verify_key for member in (*self.replicas, *self.clients)]
         replica_keys = [member.verify_key for member in self.replicas]
@@ -289,7 +289,7 @@ MESSAGES = (
     | FetchState
     | StatePart
 )
-"""The union that crosses the wire."""
+"""The message types of the protocol."""
 
 # -- outcomes -------------------------------------------------------------------------------------
 
@@ -344,9 +344,9 @@ class Executed(msgspec.Struct, frozen=True, tag="Answer"):
 # -- digests and signatures -----------------------------------------------------------------------
 
 
-def digest_of(kind: str, octets: bytes) -> bytes:
-    """Return the domain-separated SHA-256 of ``octets``."""
-    return hashlib.sha256(f"ledger/1/{kind}".encode() + b"\x00" + octets).digest()
+def digest_of(kind: str, data: bytes) -> bytes:
+    """Return the domain-separated SHA-256 of ``data``."""
+    return hashlib.sha256(f"ledger/1/{kind}".encode() + b"\x00" + data).digest()
 
 
 def batch_digest(batch: Batch) -> bytes:
@@ -382,7 +382,7 @@ class Notary:
         return signer.sign(f"ledger/1/{kind}", self.payload(*fields))
 
     def check(self, key: bytes | None, kind: str, signature: bytes, *fields: Any) -> bool:
-        """Return whether the signature is that of ``key``; no key, no."""
+        """Return whether the signature is valid under ``key``; False without a key."""
         if key is None or len(signature) != SIGNATURE_LENGTH:
             return False
         return self.verify(key, f"ledger/1/{kind}", self.payload(*fields), signature)
@@ -444,7 +444,7 @@ def certificate_holds(
 
 
 def lineage_end(notary: Notary, genesis: Configuration, lineage: Lineage) -> Configuration | None:
-    """Follow a lineage from the first configuration; None if a step does not hold [ledger 8]."""
+    """Follow a lineage from the first configuration; None if a step is invalid [ledger 8]."""
     configuration = genesis
     for certificate, following in lineage.steps:
         if (
@@ -458,5 +458,5 @@ def lineage_end(notary: Notary, genesis: Configuration, lineage: Lineage) -> Con
     if configuration.digest() != lineage.stable.summary.configuration_digest:
         return None
     if lineage.steps and lineage.steps[-1][0] == lineage.stable:
-        return configuration  # The boundary itself, checked above by those before it.
+        return configuration  # The boundary itself, which was verified above.
     return configuration if certificate_holds(notary, configuration, lineage.stable) else None

@@ -10,7 +10,7 @@ from collections.abc import Callable, Sequence
 from typing import Any
 
 from veilgrid.errors import invariant
-from veilgrid.ledger.pbft._state_transfer import CatchingUp
+from veilgrid.ledger.pbft._state_transfer import StateTransfer
 from veilgrid.ledger.pbft.messages import (
     NOTHING,
     VIEW_BITS,
@@ -50,7 +50,7 @@ from veilgrid.signature import Signs
 from veilgrid.signature import verify as verify_ed25519
 
 
-class Replica(CatchingUp):
+class Replica(StateTransfer):
     """One of the 3f + 1 replicas.
 
     Parameters
@@ -169,7 +169,7 @@ class Replica(CatchingUp):
     def _recover_committed(self, proof: Confirmation, batch: Batch | None) -> None:
         sequence, digest = proof.sequence, proof.digest
         known = self.window.batches.get(digest, NOTHING) if batch is None else batch
-        invariant(batch_digest(known) == digest, "the journal holds what it confirmed")
+        invariant(batch_digest(known) == digest, "the journal holds each confirmed batch")
         self.window.batches[digest] = known
         self.window.slot(sequence).proof = proof
         self._next = max(self._next, sequence + 1)

@@ -23,7 +23,7 @@ from veilgrid.ledger.pbft.messages import (
 )
 
 SYSTEM: Final = b"\x00veilgrid "
-"""How operations begin that concern the ledger itself; the application never sees them."""
+"""The prefix of operations on the ledger itself, which the application never sees."""
 CHECKPOINT_OPERATION: Final = SYSTEM + b"checkpoint"
 _CONFIGURE: Final = SYSTEM + b"configure "
 DONE: Final = encode("done")
@@ -56,14 +56,14 @@ class Application(Protocol):
         ...
 
     def apply(self, state: Any, context: Context, operation: bytes) -> tuple[Any, bytes]:
-        """Return the next state and the result; a refusal is a result. Never raises."""
+        """Return the next state and the result; a rejection is a result. Never raises."""
         ...
 
     def encode(self, state: Any) -> bytes:
         """Return the canonical bytes of a state."""
         ...
 
-    def decode(self, octets: bytes) -> Any:
+    def decode(self, data: bytes) -> Any:
         """Return the state; raises ``msgspec.DecodeError`` on anything else."""
         ...
 
@@ -231,7 +231,7 @@ class Service:
     # -- digests and snapshots -------------------------------------------------------------------
 
     def moment(self) -> Moment:
-        """Return the present, to be served later."""
+        """Return a reference to the current state, from which a snapshot can be made later."""
         core = Core(
             self.sequence,
             self.head,
@@ -255,14 +255,14 @@ class Service:
         )
 
     def snapshot(self, moment: Moment) -> bytes:
-        """Return everything after a moment as bytes."""
+        """Serialise the complete state at a moment."""
         records = tuple(self.records[: moment.record_count])
         return encode(Snapshot(moment.core, self.application.encode(moment.state), records))
 
-    def restored(self, octets: bytes, summary: Summary) -> "Service | None":
-        """Return the service that a snapshot describes; None if it is not that of ``summary``."""
+    def restored(self, data: bytes, summary: Summary) -> "Service | None":
+        """Return the service that a snapshot describes; None unless it matches ``summary``."""
         try:
-            snapshot = msgspec.msgpack.decode(octets, type=Snapshot)
+            snapshot = msgspec.msgpack.decode(data, type=Snapshot)
             if digest_of("state", snapshot.state) != summary.state_digest:
                 return None
             state = self.application.decode(snapshot.state)

@@ -102,4 +102,4 @@ RECORDS = (
     | Asked
     | Answered
 )
-"""The union that a journal holds."""
+"""The record types of a journal."""

@@ -47,7 +47,7 @@ class Slot:
     proof: Confirmation | None = None
 
     def accept(self, proposal: PrePrepare) -> None:
-        """Take over a proposal of a newer view."""
+        """Accept a proposal of a newer view."""
         self.proposal = proposal
         self.is_committing = False
 
@@ -133,19 +133,22 @@ class Window:
 def contradiction(
     kind: str,
     culprit: str,
-    one: PrePrepare | Prepare | Commit,
-    other: PrePrepare | Prepare | Commit,
+    first: PrePrepare | Prepare | Commit,
+    second: PrePrepare | Prepare | Commit,
 ) -> Accusation | None:
-    """Return the accusation that two genuine votes make together, None if they agree."""
-    if (one.view, one.sequence) != (other.view, other.sequence) or one.digest == other.digest:
+    """Return the accusation that two signed votes prove, or None if they agree."""
+    if (first.view, first.sequence) != (
+        second.view,
+        second.sequence,
+    ) or first.digest == second.digest:
         return None
     return Accusation(
         culprit,
         kind,
-        one.view,
-        one.sequence,
-        (one.digest, other.digest),
-        (one.signature, other.signature),
+        first.view,
+        first.sequence,
+        (first.digest, second.digest),
+        (first.signature, second.signature),
     )
 
 

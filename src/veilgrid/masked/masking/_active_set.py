@@ -14,11 +14,11 @@ from veilgrid.qp.problem import Floats
 Integers = NDArray[np.int64]
 
 CHANGED_MAX = 60
-"""Rows that may join or leave before the system is factored anew."""
+"""The number of rows that may enter or leave before the system is refactorised."""
 
 SOFT_PRIMAL = 1e-7
 SOFT_DUAL = 1e-9
-"""Added to the factored diagonal only; refinement against the true system takes them out."""
+"""Regularisation of the factorised diagonal, which iterative refinement removes."""
 
 REFINEMENT_COUNT = 8
 
@@ -60,11 +60,11 @@ class ActiveSystem:
         self._change(active)
 
     def reaches(self, rows: Integers) -> bool:
-        """Whether another active set is near enough to border the factored system."""
+        """Return whether another active set is near enough to border the factored system."""
         return len(np.setxor1d(rows, self._base, assume_unique=True)) <= CHANGED_MAX
 
     def move(self, rows: Integers) -> None:
-        """Go over to another active set."""
+        """Switch to another active set."""
         self.rows = rows
         self._change(rows)
 
@@ -120,7 +120,7 @@ class ActiveSystem:
         return y, force
 
     def _step(self, off: Floats, gone: Floats) -> tuple[Floats, Floats]:
-        """Solve the bordered, softened system for residuals of costs and of active rows."""
+        """Solve the bordered, regularised system for residuals of costs and of active rows."""
         width, rows, joined = self._width, self.rows, self._joined
         retained = self._base[self._kept]
         push = np.zeros(len(self._all))

@@ -20,11 +20,11 @@ from veilgrid.qp.solve import solve
 PRIMAL_MAX = 1e-6
 DUAL_MAX = 1e-6
 GAP_MAX = 1e-6
-"""What validators accept; the last two are relative to the size of the problem's costs."""
+"""The validators' tolerances; the last two are relative to the size of the problem's costs."""
 
 ITERATION_COUNT_MAX = 60
 CORRECTION_COUNT_MAX = 12
-"""Exchanges of active rows that are tried before an interior point is asked [masked 4]."""
+"""The number of active-set updates before the interior-point method is used [masked 4]."""
 
 GOALS = (1e-8, 1e-11)
 """Residuals at which the interior point's active set is tried."""
@@ -102,9 +102,9 @@ def certificate(problem: MaskedProblem, claim: DenseSolution) -> Certificate:
     )
 
 
-def is_acceptable(found: Certificate) -> bool:
-    """Whether validators accept a claim with this certificate."""
-    return found.is_accepted(PRIMAL_MAX, DUAL_MAX, GAP_MAX)
+def is_acceptable(residuals: Certificate) -> bool:
+    """Return whether validators accept a claim with this certificate."""
+    return residuals.is_accepted(PRIMAL_MAX, DUAL_MAX, GAP_MAX)
 
 
 class DenseSolver:
@@ -131,12 +131,12 @@ class DenseSolver:
         return None if self._active is None else self._active.rows
 
     def has_rows_of(self, problem: MaskedProblem) -> bool:
-        """Whether another problem has the same G' and h'; its costs may differ."""
-        own = self._problem
+        """Return whether another problem has the same G' and h'; its costs may differ."""
+        prepared = self._problem
         return bool(
-            own.matrix.shape == problem.matrix.shape
-            and np.array_equal(own.matrix, problem.matrix)
-            and np.array_equal(own.bound, problem.bound)
+            prepared.matrix.shape == problem.matrix.shape
+            and np.array_equal(prepared.matrix, problem.matrix)
+            and np.array_equal(prepared.bound, problem.bound)
         )
 
     def begin(self, rows: "np.ndarray[tuple[int], np.dtype[np.int64]]") -> None:
@@ -163,7 +163,7 @@ class DenseSolver:
         return self._general(linear)
 
     def _general(self, linear: Floats) -> DenseSolution:
-        """Ask the general back-end where the own method does not get there."""
+        """Fall back to the general solver if the interior-point method fails."""
         rows = len(self._bound)
         solved = solve(
             QuadraticProgram(
@@ -203,7 +203,7 @@ class DenseSolver:
                 self._active.move(rows)
             else:
                 self._active = ActiveSystem(self._problem.quadratic, self._rows, rows)
-        except linalg.LinAlgError:  # rows repeat each other: the interior point goes on
+        except linalg.LinAlgError:  # rows repeat each other: the interior-point method continues
             self._active = None
 
     def _correct(
@@ -318,7 +318,7 @@ class _Factor:
 
 
 def _cholesky(matrix: Floats) -> _Factor:
-    """Factor a positive definite matrix, lifted a little where it is not."""
+    """Factor a positive definite matrix, with regularisation if that fails."""
     lift = 1e-14 * float(np.trace(matrix)) / max(1, len(matrix))
     for _ in range(8):
         try:

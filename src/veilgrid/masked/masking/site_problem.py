@@ -50,17 +50,17 @@ class SiteForm:
 
     @property
     def has_reactive(self) -> bool:
-        """Whether reactive demand is among the variables."""
+        """True if reactive demand is among the variables."""
         return self.penalty_q > 0.0
 
     @property
     def active(self) -> slice:
-        """Where active net demand lies among the variables."""
+        """The positions of the active net demands among the variables."""
         return slice(self.own_count, self.own_count + self.site.interval_count)
 
     @property
     def coupling(self) -> slice:
-        """Where all net demands lie among the variables."""
+        """The positions of all net demands among the variables."""
         return slice(self.own_count, self.problem.equal.shape[1])
 
     def linear(
@@ -89,7 +89,7 @@ def site_form(site: Site, penalty_p: float, penalty_q: float = 0.0) -> SiteForm:
     Parameters
     ----------
     site
-        Its own data.
+        The site's data.
     penalty_p, penalty_q : >= 0, currency per per-unit squared and interval
         Without limits ``penalty_q`` is zero and reactive demand is left out.
     """

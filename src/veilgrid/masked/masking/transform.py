@@ -23,10 +23,10 @@ CONDITION = 10.0
 """Condition number of ``R``; its singular values are spread evenly in their logarithm."""
 
 QUANTUM = 1e-9
-"""Solutions are whole multiples of it before they are hashed."""
+"""The quantum to which solutions are rounded before they are hashed."""
 
 SCALE_SPREAD = 10.0
-"""Random row scales lie between its inverse and itself."""
+"""The largest random row scale; the smallest is its inverse."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -76,7 +76,7 @@ class MaskOptions:
 
     @property
     def is_plain(self) -> bool:
-        """Whether rows stay as the source paper has them."""
+        """True if the rows are neither scaled, shuffled nor mixed with decoys."""
         return not (self.has_row_scaling or self.has_permutation or self.decoy_share > 0.0)
 
 
@@ -108,7 +108,7 @@ class MaskedProblem:
         invariant(self.bound.shape == (rows,), "one bound for each row")
 
     def objective(self, y: Floats) -> float:
-        """Return the masked cost of y: the true one but for a constant that the key knows."""
+        """Return the masked cost of y: the true one up to a constant that depends on the key."""
         return float(0.5 * y @ (self.quadratic @ y) + self.linear @ y)
 
     @cached_property
@@ -259,11 +259,11 @@ def draw_mask(
     Parameters
     ----------
     problem
-        What will be masked; only its shape, its equality rows and the size of its bounds matter.
+        The problem to mask; only its shape, its equality rows and the size of its bounds matter.
     randomness
-        Where the key comes from.
+        The source of the key.
     options
-        What is done beyond the source paper's map.
+        The measures beyond the source paper's transformation.
     """
     free, fixed = null_space(problem.equal)
     width = free.shape[1]

@@ -41,7 +41,7 @@ class JunctionForm:
 
     @property
     def coupling(self) -> slice:
-        """Where the copies lie among the variables: flow P, Q, parent's voltage, own, outflow."""
+        """The positions of the copies: flow P and Q, the parent's and own voltage, and outflow."""
         return slice(self.own_count, self.problem.equal.shape[1])
 
     def linear(self, targets: Targets) -> Floats:
@@ -57,16 +57,16 @@ class JunctionForm:
         return np.concatenate([self.problem.linear[: self.own_count], -pulled])
 
     def answer(self, x: Floats, targets: Targets) -> tuple[Floats, LocalSolution]:
-        """Cut a solution into set-points, inside their bounds, and copies."""
+        """Split a solution into set-points, inside their bounds, and copies."""
         site, junction, count = self.site, self.junction, self.site.interval_count
-        own, copies = x[: self.own_count], x[self.own_count :].reshape(-1, count)
-        setpoints = np.clip(own, site.lower, site.upper)
+        unclipped, copies = x[: self.own_count], x[self.own_count :].reshape(-1, count)
+        setpoints = np.clip(unclipped, site.lower, site.upper)
         if junction.slack.any():
             price = (targets.outflow[0] - copies[4:]) / junction.slack[0][:, np.newaxis]
         else:
             off = junction.penalty[0, :, np.newaxis] * (copies[:3] - targets.own[0])
             price = off[:2] + np.outer(junction.impedance[0], off[2])
-        demand = np.stack([site.demand_p(own), site.demand_q(own) - self.charging])
+        demand = np.stack([site.demand_p(unclipped), site.demand_q(unclipped) - self.charging])
         parts = (copies[:3], copies[3], price, demand)
         return setpoints, LocalSolution(*(part[np.newaxis] for part in parts))
 
@@ -77,7 +77,7 @@ def junction_form(site: Site, junction: Junctions, charging: float) -> JunctionF
     Parameters
     ----------
     site
-        Its own data.
+        The site's data.
     junction
         Public constants, site axis of one; not of the substation.
     charging

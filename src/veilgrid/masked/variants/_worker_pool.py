@@ -99,7 +99,7 @@ class SolverPool:
         self.chain: InMemoryLedger | None = None
         self._open_step: bytes | None = None
         self.residuals = (np.inf, np.inf)
-        """Primal and dual, of the step under way: what its record says."""
+        """The primal and dual residuals of the current step, for its record."""
         self.council = Council(fault_max=fault_max)
         self.workers = {
             name: TaskSolver(name, Signer(Secret(randomness.octets(32))))
@@ -125,14 +125,14 @@ class SolverPool:
         """
         if self.chain is not None:
             return
-        named = {}
+        bids_by_name = {}
         for index, site in enumerate(self._day.sites):
             declared = b"declared 1 " + site.load_p.tobytes() + site.load_q.tobytes()
-            named[self._names[index]] = bids.get(index) or hashlib.sha256(declared).digest()
+            bids_by_name[self._names[index]] = bids.get(index) or hashlib.sha256(declared).digest()
         rigid = [name for index, name in enumerate(self._names) if index not in bids]
         signers = {name: worker.signer for name, worker in self.workers.items()}
         self.chain = InMemoryLedger(
-            self._day.name, named, rigid, signers, self.council.names, self._randomness
+            self._day.name, bids_by_name, rigid, signers, self.council.names, self._randomness
         )
 
     def settle(
@@ -176,7 +176,7 @@ class SolverPool:
             self._draw(index, assignments[name][0])
 
     def _draw(self, index: int, result: Result) -> None:
-        """Take the worker that the ledger drew."""
+        """Return the worker that the ledger has sampled."""
         workers = result.workers if isinstance(result, Assigned | Settled) else ()
         if not workers:
             raise RunAborted(_NO_WORKER)

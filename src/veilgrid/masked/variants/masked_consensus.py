@@ -31,7 +31,7 @@ from veilgrid.masked.variants._worker_pool import Misconduct, SettledTask, Solve
 from veilgrid.secret import Randomness
 
 PUBLISHED = EdgeSettings(growth=1.15, memory=30)
-"""The published form with the levers of [coordination 11.2] that bring it to its end."""
+"""The published consensus ADMM, with the changes of [coordination 11.2] that make it converge."""
 
 HONEST = Misconduct()
 
@@ -52,7 +52,7 @@ WatchEdge = Callable[[EdgeWatched], None]
 
 
 class SiteSilent(Exception):
-    """A site does not answer; the run goes on without it."""
+    """A site does not answer; the run continues without it."""
 
     def __init__(self, index: int) -> None:
         super().__init__(index)
@@ -69,7 +69,7 @@ class _Progress:
     iteration: int = 0
 
     def begin(self, members: list[int]) -> None:
-        """Count the next iteration; a member that is silent by now ends the start."""
+        """Count the next iteration; a member that has fallen silent forces a restart."""
         self.iteration += 1
         for index, since in self.misconduct.refusing.items():
             if self.iteration >= since and index in members and index not in self.excluded:
@@ -116,9 +116,9 @@ class _EdgeSites:
             pool.traffic.send(len(problem.octets), pool.readers)
         pool.open({bus: problem.digest for bus, problem in self._masked.items()})
 
-    def solve(self, targets: Targets, wanted: Floats) -> tuple[list[Floats], LocalSolution]:
+    def solve(self, targets: Targets, demand_targets: Floats) -> tuple[list[Floats], LocalSolution]:
         """Get accepted answers to the targets of all copies; (bus, ...)."""
-        invariant(not wanted.any(), "the published form has no targets for net demands")
+        invariant(not demand_targets.any(), "the published form has no targets for net demands")
         self._course.begin(self._buses)
         bus_targets = {
             bus: Targets(*(part[bus : bus + 1] for part in targets)) for bus in self._forms
@@ -183,17 +183,17 @@ def plan_masked_published(
     Parameters
     ----------
     day, limits
-        What to plan and within which limits.
+        The day to plan, and the network limits.
     randomness
-        For keys and masks; a key is that of a day.
+        The source of keys and masks, which last for one day.
     coordination
-        How neighbours agree.
+        The settings of consensus ADMM.
     settings
-        Of masks, workers and validators.
+        The settings of masks, workers and validators.
     progress
         Called once an iteration; an exception from it ends the run.
     misconduct
-        Who departs from the protocol. A silent site is excluded and the others begin anew.
+        Injected misbehaviour. A silent site is excluded, and the others start again.
     watch
         Called with each iteration's data.
     """
@@ -201,8 +201,8 @@ def plan_masked_published(
         return MaskedOutcome(central(day, limits))
     course = _Progress(misconduct)
 
-    def noted(entry: Progress) -> None:
-        """Note an iteration under its number over all starts."""
+    def on_iteration(entry: Progress) -> None:
+        """Record an iteration, numbered across all restarts."""
         entry = entry._replace(iteration=course.iteration)
         course.history.append(entry)
         pool.residuals = (entry.primal, entry.dual)
@@ -223,7 +223,7 @@ def plan_masked_published(
 
         while True:
             try:
-                result = plan_edge(day, limits, coordination, noted, local_of=local_of)
+                result = plan_edge(day, limits, coordination, on_iteration, local_of=local_of)
                 break
             except SiteSilent as silent:
                 course.excluded.append(silent.index)
@@ -241,7 +241,7 @@ def plan_masked_published(
 
 
 def _explain_infeasibility(day: Day, limits: Limits, outcome: Coordination) -> Coordination:
-    """Ask why there is no plan, where there is none."""
+    """Diagnose the day if it has no plan."""
     if outcome.status not in (RunStatus.ITERATION_LIMIT, RunStatus.INFEASIBLE):
         return outcome
     violations = outcome.violations or least_violation(day, limits)

@@ -133,9 +133,9 @@ def plan_refusal(
     day, limits
         The recorded bids and the public network.
     plan
-        What arrived.
+        The worker's signed plan.
     assigned, verify_key
-        Who was to solve, and its key.
+        The assigned worker and its key.
     """
     if plan.worker != assigned:
         return "from a worker that the task is not assigned to"
@@ -183,7 +183,7 @@ class LedgerRun:
     is_recorded
         Whether bids, plans and votes go on a ledger; else votes are only counted.
     refused
-        Plans that validators refused: worker, reason.
+        The worker and the reason of each plan that the validators rejected.
     """
 
     randomness: Randomness
@@ -237,7 +237,7 @@ class LedgerRun:
         traffic: Traffic,
     ) -> list[Vote]:
         digest = hashlib.sha256(plan.signed).digest()
-        given = []
+        verdicts = []
         for name in self.council.names[: self.council.quorum]:
             reason = plan_refusal(day, limits, plan, worker, verify_key)
             verdict = Vote(
@@ -248,8 +248,8 @@ class LedgerRun:
                 reason=reason,
             )
             traffic.order(len(msgspec.msgpack.encode(verdict)))
-            given.append(verdict)
-        return given
+            verdicts.append(verdict)
+        return verdicts
 
 
 class RecordedSites(LocalSites):
@@ -269,13 +269,13 @@ class RecordedSites(LocalSites):
         self.take(solutions)
         return solutions
 
-    def take(self, said: SiteAnswer) -> None:
+    def take(self, site_answer: SiteAnswer) -> None:
         """Remember the sites' latest solutions."""
         self.close(is_last=False)
-        self._said = said
+        self._said = site_answer
 
     def note(self, entry: Progress) -> None:
-        """Take note of the iteration that this was."""
+        """Store the progress of the current iteration."""
         self._entry = entry
 
     def close(self, *, is_last: bool) -> None:
@@ -284,7 +284,7 @@ class RecordedSites(LocalSites):
         Raises
         ------
         RunAborted
-            Validators refused it: what a site said is not what its bid makes of its set-points.
+            The validators rejected it, because a site's net demand does not match its set-points.
         """
         operations, entry = self._said, self._entry
         if operations is None or entry is None:
@@ -320,13 +320,13 @@ def plan_neighbour_ledger(
     Parameters
     ----------
     day, limits
-        What to plan and within which limits.
+        The day to plan, and the network limits.
     start
         ``warm`` of the last day's outcome; anything else starts from the tariff.
     progress
         Called after each iteration.
     randomness
-        Of the ledger's keys; ``None`` = nothing is recorded, messages are only counted.
+        The source of the ledger's keys. With ``None``, messages are counted but not recorded.
     """
     if randomness is None or len(day.sites) == 1:
         outcome = plan_neighbour(day, limits, start=start, progress=progress)
@@ -357,19 +357,19 @@ def _plan_and_record(
     with ThreadPoolExecutor() as pool:
         sites = RecordedSites(day, metric, pool, chain)
 
-        def noted(entry: Progress) -> None:
-            """Note an iteration, then show it."""
+        def on_iteration(entry: Progress) -> None:
+            """Record an iteration, then report it."""
             sites.note(entry)
             if progress is not None:
                 progress(entry)
 
-        outcome = plan_neighbour(day, limits, settings, start, noted, sites=sites)
+        outcome = plan_neighbour(day, limits, settings, start, on_iteration, sites=sites)
         sites.close(is_last=True)
     return replace(outcome, record=chain)
 
 
 BALANCE_MAX: Final = 1e-6
-"""By so much, per-unit, a recorded net demand may miss what the bid makes of the set-points."""
+"""The tolerance, per-unit, between a recorded net demand and the one that set-points imply."""
 
 RECORD_OCTETS = 160
-"""Name, iteration, digest and signature of one recorded iterate."""
+"""The size of the name, iteration, digest and signature of one recorded iterate."""

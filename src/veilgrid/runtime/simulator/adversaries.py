@@ -27,7 +27,7 @@ from veilgrid.machine import (
 )
 
 Mutate = Callable[[random.Random, Any], Any]
-"""Make a lie of a message."""
+"""A function that returns a modified copy of a message."""
 
 _MEMORY_MAX: Final = 256
 

@@ -25,16 +25,16 @@ class Checker:
         """Observe a sent message, before network faults apply."""
 
     def persisted(self, node: NodeId, record: Any) -> None:
-        """Look at a record that has become durable."""
+        """Observe a record that has become durable."""
 
     def decided(self, node: NodeId, outcome: Any) -> None:
-        """Look at an outcome."""
+        """Observe an outcome."""
 
     def restarted(self, node: NodeId, records: tuple[Any, ...]) -> None:
         """Observe the records that a node finds in its journal after a crash."""
 
     def finished(self, world: Any) -> None:
-        """Look at the world at the end of a run."""
+        """Check the state at the end of a run."""
 
 
 class SameOutcomes(Checker):

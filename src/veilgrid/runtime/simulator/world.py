@@ -32,14 +32,12 @@ from veilgrid.machine import (
 )
 from veilgrid.runtime.simulator.checker import Checker
 
-"""Name of the timer that fires once when a machine may begin, also after a restart."""
-
 MILLISECOND_NS: Final = 1_000_000
 _STAMP: Final = struct.Struct("<qq").pack
 _ANY_INCARNATION: Final = -1
 
 Build = Callable[[Sequence[Any]], Machine]
-"""Make a machine from what its journal holds, oldest record first."""
+"""A function that builds a machine from its journal's records, oldest first."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -103,14 +101,14 @@ class Weather:
 
 
 CALM: Final = Weather()
-"""A network that loses nothing, and power that does not fail."""
+"""The fault model without losses and crashes."""
 
 
 class _Restart:
     """The event that restarts a crashed node."""
 
 
-class _Gust:
+class _PartitionEvent:
     """The periodic event that samples the next network partition."""
 
 
@@ -197,7 +195,7 @@ class World:
             self._nodes[name] = node
             self.post(name, TimerFired(START))
         if weather.partition_probability:
-            self._push(0, "", _ANY_INCARNATION, _Gust(), b"")
+            self._push(0, "", _ANY_INCARNATION, _PartitionEvent(), b"")
 
     def _hooks(self, name: str) -> list[Callable[..., None]]:
         return [
@@ -268,7 +266,7 @@ class World:
     def heal(self, core: Iterable[NodeId] | None = None) -> None:
         """End the safety phase: stop all faults for ``core`` and keep the other nodes cut off.
 
-        What is on its way arrives. Run on with a step budget to see liveness.
+        Messages in flight still arrive. Continue with a step budget to check liveness.
         """
         self.weather = replace(CALM, clock_skew=self.weather.clock_skew)
         self._side = {}
@@ -299,7 +297,7 @@ class World:
         return until(self) if until is not None else not queue
 
     def finish(self) -> None:
-        """Let the checkers look at the end."""
+        """Run the checkers' final checks."""
         for checker in self.checkers:
             checker.finished(self)
 
@@ -307,7 +305,7 @@ class World:
         when, number, name, incarnation, event, body = heapq.heappop(self._queue)
         self.now_ns = when
         if name == "":
-            self._gust()
+            self._sample_partition()
             return
         node = self._nodes[name]
         if incarnation not in (_ANY_INCARNATION, node.incarnation):
@@ -421,7 +419,7 @@ class World:
     def _may_crash(self) -> bool:
         return self._down < self.weather.crashed_max
 
-    def _gust(self) -> None:
+    def _sample_partition(self) -> None:
         weather = self.weather
         if not weather.partition_probability:
             return
@@ -429,7 +427,7 @@ class World:
         if self._rng.random() < weather.partition_probability:
             self._side = {node.name: self._rng.randrange(2) for node in self._nodes.values()}
         if self._queue:
-            self._push(weather.partition_interval_ns, "", _ANY_INCARNATION, _Gust(), b"")
+            self._push(weather.partition_interval_ns, "", _ANY_INCARNATION, _PartitionEvent(), b"")
 
 
 def _encode_event(event: TimerFired | Computed) -> bytes:

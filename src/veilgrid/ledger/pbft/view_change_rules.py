@@ -30,7 +30,7 @@ class Rules:
     boundary
         Certificate of the checkpoint at which this configuration began; None for the first one.
     window_length
-        How many sequences lie between the watermarks.
+        The number of sequences between the watermarks.
     """
 
     notary: Notary
@@ -88,7 +88,7 @@ class Rules:
     def new_view_holds(self, new: NewView, known: Iterable[ViewChange]) -> bool:
         """Return whether a new view follows from its view changes.
 
-        ``known`` were checked before.
+        The view changes in ``known`` have already been verified.
         """
         configuration = self.configuration
         names = {change.replica for change in new.view_changes}
@@ -190,7 +190,7 @@ class Views:
 
     @property
     def leaving_count(self) -> int:
-        """How many replicas ask for this view or a later one."""
+        """The number of replicas that ask for this view or a later one."""
         return sum(change.view >= self.view for change in self.changes.values())
 
     def joinable(self, needed: int) -> int | None:

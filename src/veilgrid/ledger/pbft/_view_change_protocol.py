@@ -1,8 +1,11 @@
-"""View changes: the request timer, leaving a view, and entering the next one [ledger 4]."""
+"""The view-change protocol: the view timer, leaving a view, and entering the next [ledger 4].
+
+The validation of view-change messages and the choice of batches are in ``view_change_rules``.
+"""
 
 from typing import Final
 
-from veilgrid.ledger.pbft._normal_case import Ordering
+from veilgrid.ledger.pbft._normal_case import NormalCase
 from veilgrid.ledger.pbft.messages import (
     NOTHING_DIGEST,
     VIEW_BITS,
@@ -13,14 +16,14 @@ from veilgrid.ledger.pbft.messages import (
     QuorumCertificate,
     ViewChange,
 )
-from veilgrid.ledger.pbft.view_change import new_view_statement, selected, statement_of
+from veilgrid.ledger.pbft.view_change_rules import new_view_statement, selected, statement_of
 from veilgrid.ledger.pbft.wal_records import EnteredView, Left
 from veilgrid.machine import Effect, Persist, SetTimer
 
 _ATTEMPTS_MAX: Final = 10
 
 
-class Leaving(Ordering):
+class ViewChangeProtocol(NormalCase):
     """The part of a replica that replaces a primary which makes no progress."""
 
     def _oldest_pending(self) -> tuple[str, int] | None:
@@ -33,7 +36,7 @@ class Leaving(Ordering):
         return ("", self.service.change.boundary) if self.service.change else None
 
     def _watch(self) -> list[Effect]:
-        """See to it that the timer runs while something waits [ledger 4.1]."""
+        """Keep the view timer running while a request is pending [ledger 4.1]."""
         if not self._is_active:
             return []
         waiting = self._oldest_pending()
@@ -83,7 +86,7 @@ class Leaving(Ordering):
         return [*effects, *self._gather()]
 
     def _gather(self) -> list[Effect]:
-        """With a quorum of view changes: open the view as its primary, or wait for it."""
+        """Act on a quorum of view changes: open the view as its primary, or wait for that."""
         changes = self.views.for_view()
         if not self.views.is_changing or self.views.leaving_count < self.configuration.quorum:
             return []
@@ -98,25 +101,29 @@ class Leaving(Ordering):
         )
         unsigned = NewView(view, quorum, proposals, b"")
         signature = self._notary.sign(self._signer, "new-view", *new_view_statement(unsigned))
-        new = NewView(view, quorum, proposals, signature)
-        return [Persist(EnteredView(new)), *self._broadcast(new), *self._enter(new)]
+        new_view = NewView(view, quorum, proposals, signature)
+        return [Persist(EnteredView(new_view)), *self._broadcast(new_view), *self._enter(new_view)]
 
-    def _on_new_view(self, new: NewView) -> list[Effect]:
-        is_open = new.view > self.views.view or (
-            new.view == self.views.view and self.views.is_changing
+    def _on_new_view(self, new_view: NewView) -> list[Effect]:
+        is_open = new_view.view > self.views.view or (
+            new_view.view == self.views.view and self.views.is_changing
         )
-        if not self.is_member or not is_open or new.view >> VIEW_BITS != self.configuration.number:
+        if (
+            not self.is_member
+            or not is_open
+            or new_view.view >> VIEW_BITS != self.configuration.number
+        ):
             return []
-        if not self.rules.new_view_holds(new, self.views.changes.values()):
+        if not self.rules.new_view_holds(new_view, self.views.changes.values()):
             return []
-        return [Persist(EnteredView(new)), *self._enter(new)]
+        return [Persist(EnteredView(new_view)), *self._enter(new_view)]
 
-    def _enter(self, new: NewView) -> list[Effect]:
-        """Begin a view that is in the journal: vote for all that it proposes."""
-        effects = self._anchor_shown(self._enter_silently(new))
+    def _enter(self, new_view: NewView) -> list[Effect]:
+        """Enter a view that is in the journal, and vote for all of its proposals."""
+        effects = self._anchor_shown(self._enter_silently(new_view))
         for sequence in self.views.chosen:
             slot = self.window.slots.get(sequence)
-            if slot is None or slot.proposal is None or slot.proposal.view != new.view:
+            if slot is None or slot.proposal is None or slot.proposal.view != new_view.view:
                 continue
             if self.primary != self.me:
                 effects += self._prepare(slot)
@@ -126,15 +133,15 @@ class Leaving(Ordering):
             effects += self._advance(slot)
         return [*effects, *self._resume()]
 
-    def _enter_silently(self, new: NewView) -> QuorumCertificate | None:
-        stable, chosen = self.views.enter(new)
+    def _enter_silently(self, new_view: NewView) -> QuorumCertificate | None:
+        stable, chosen = self.views.enter(new_view)
         self._is_armed = False
         self._assigned = {}
         low = stable.summary.sequence if stable else 0
         self._next = max(low, chosen[-1][0] if chosen else 0) + 1
-        for (sequence, digest), signature in zip(chosen, new.proposals, strict=True):
+        for (sequence, digest), signature in zip(chosen, new_view.proposals, strict=True):
             if self.window.contains(sequence):
-                self._accept(PrePrepare(new.view, sequence, digest, signature))
+                self._accept(PrePrepare(new_view.view, sequence, digest, signature))
         return stable
 
     def _anchor_shown(self, stable: QuorumCertificate | None) -> list[Effect]:
