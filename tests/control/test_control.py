@@ -1,6 +1,7 @@
 """Stability of the control loop, safety of envelopes, and the secure sums against cleartext."""
 
 from dataclasses import replace
+from functools import partial
 
 import numpy as np
 import pytest
@@ -9,15 +10,33 @@ from tests.support.recorded_days import community_tables, write_community
 from veilgrid import open_scenario
 from veilgrid.backtesting.operation import operate
 from veilgrid.backtesting.planning import prepare_day, site_models
-from veilgrid.control.envelope import path_positions, site_envelope
+from veilgrid.control.envelope import (
+    absence_margins,
+    combine_errors,
+    error_contribution,
+    narrow,
+    path_positions,
+    site_envelope,
+)
+from veilgrid.control.policy import day_ahead_contribution, make_policy, site_terms
 from veilgrid.control.realtime import SUM_COUNT, clearing_position
-from veilgrid.control.secure_sums import SecureAggregator
+from veilgrid.control.secure_envelopes import EnvelopeQuery, envelope_input, envelope_program
+from veilgrid.control.secure_sums import (
+    INPUT_SCALE,
+    SecureAggregator,
+    SumQuery,
+    VectorMailbox,
+    encode_input,
+    program_of,
+)
 from veilgrid.control.sums import PATH_STEPS, ClearAggregator
 from veilgrid.forecast.history import open_history
 from veilgrid.forecast.outlook import forecast_scenario
 from veilgrid.forecast.rolling import cut
-from veilgrid.grid.ac_power_flow import electrical_check
+from veilgrid.grid.ac_power_flow import ac_flow, electrical_check
 from veilgrid.grid.lindistflow import Limits
+from veilgrid.mpc.field.fields import PRIME
+from veilgrid.mpc.session.run_local import Committee, NamedProgram, secure_round
 
 MEMBERS = (2, 3, 4, 5, 6)
 MINUTES = 60
@@ -105,3 +124,79 @@ def test_secure_results_equal_the_cleartext_ones() -> None:
 
 def test_the_parties_reveal_nothing_of_too_small_a_group() -> None:
     assert SecureAggregator((0, 1, 2)).total({0: np.ones(2), 2: np.ones(2)}) is None
+
+
+def run_program(function, query, inputs: dict, length: int) -> dict:
+    task = NamedProgram(function, query, lambda _: partial(VectorMailbox, length=length))
+    return secure_round(Committee.fresh(3, 1, b"test", None), list(inputs), inputs, task).result
+
+
+@pytest.mark.parametrize("lie", [1001, -1001, 2**100, PRIME // 2])
+def test_a_site_beyond_its_bound_is_left_out_of_a_sum(lie: int) -> None:
+    inputs = {"a": [1000, -1000], "b": [5, 7], "c": [-20, 1], "liar": [0, lie]}
+    query = SumQuery(kind="total", shape=(2,), input_bounds=dict.fromkeys(inputs, 1000))
+    result = run_program(program_of, query, inputs, 2)
+    assert result == {"counted": ["a", "b", "c"], "rejected": ["liar"], "values": [985, -992]}
+    del inputs["c"]  # The liar must not make up the minimum group size.
+    assert run_program(program_of, query, inputs, 2)["values"] is None
+
+
+def test_the_envelopes_of_a_deployment_equal_those_of_a_backtest() -> None:
+    network, random = open_scenario("street").network, np.random.default_rng(7)
+    limits, base_mva, count = Limits.of(network), 0.5, 3
+    errors, paths = {}, {}
+    for bus in (1, 2, 5, 6):
+        errors[bus] = error_contribution(*random.normal(0, 0.004, (2, 5, count)), 2)
+        knots = np.cumsum(random.uniform(0, 0.1, (4, count)), axis=0) * [[0], [0.02], [1], [1]]
+        paths[bus] = np.stack([[knots, 0.1 * knots], [-knots, 0 * knots]])
+    reserve = combine_errors(limits, errors, ClearAggregator(), 1.0, 2, count)
+    expected = np.ravel(path_positions(narrow(limits, reserve), paths, ClearAggregator()))
+    assert (expected < np.ravel(path_positions(limits, paths, ClearAggregator()))).all()
+    buses = {"a": [5, 1], "b": [2, 6]}
+    inputs = {
+        name: encode_input(base_mva * np.array([envelope_input(errors[n], paths[n]) for n in rows]))
+        for name, rows in buses.items()
+    }
+    query = EnvelopeQuery(
+        limits=limits,
+        buses=buses,
+        input_bounds=dict.fromkeys(buses, INPUT_SCALE),
+        base_mva=base_mva,
+        interval_count=count,
+        block=2,
+        sample_count=5,
+    )
+    result = run_program(envelope_program, query, inputs, 2 * query.bus_length)
+    np.testing.assert_allclose(result["values"], expected, atol=1 / PATH_STEPS)
+    silent = run_program(envelope_program, query, inputs | {"b": None}, 2 * query.bus_length)
+    assert silent["values"] is None
+
+
+def test_a_policy_that_is_continued_by_the_next_equals_one_over_both_horizons(tmp_path) -> None:
+    recorded = open_history(write_community(tmp_path / "in", community_tables(days=2))).scenario
+
+    def policy_of(start: int, stop: int, final_costs=None):
+        part = cut(recorded, start, stop)
+        day, errors = part.day(), np.zeros((1, stop - start))
+        model = site_models(part, day, (2,))[2]
+        sums = day_ahead_contribution(model, model.uncontrolled, errors, 1.0)
+        terms = site_terms(part, day)[2]
+        return make_policy(model, model.uncontrolled, errors, sums, terms, 1.0, final_costs)
+
+    whole = policy_of(0, 48).values[0].marginal[:24]
+    continued = policy_of(0, 24, policy_of(24, 48).opening_costs).values[0].marginal
+    np.testing.assert_allclose(continued, whole, atol=1e-9)
+    assert whole[-1].max() > policy_of(0, 24).values[0].marginal[-1].max() == 0
+
+
+def test_the_reserve_for_absent_sites_is_their_effect_on_the_network() -> None:
+    limits = Limits.of(open_scenario("street").network)
+    tree, power = limits.tree, np.zeros(len(limits.tree))
+    power[[3, 7]] = 0.005
+    margins = absence_margins(limits, power)
+    state = ac_flow(tree, power[:, np.newaxis], 0 * power[:, np.newaxis])
+    idle = ac_flow(tree, 0 * power[:, np.newaxis], 0 * power[:, np.newaxis])
+    drop = idle.magnitude**2 - state.magnitude**2
+    np.testing.assert_allclose(margins.voltage, drop, rtol=0.05, atol=1e-9)
+    assert set(margins.rating.ravel()) == {0.0, 0.005, 0.01}
+    assert (absence_margins(limits, 1e3 * power).rating.ravel() <= tree.rating_pu / 2).all()

@@ -9,7 +9,13 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from veilgrid.deploy.devices.mqtt_topics import Schedule, announced, planned_day, setpoints, taken
+from veilgrid.deploy.devices.mqtt_topics import (
+    Schedule,
+    apply_report,
+    discovery_messages,
+    schedule_message,
+    setpoint_messages,
+)
 from veilgrid.deploy.telemetry import DeviceState, Reports, Step, laid_over, read_reports
 from veilgrid.deploy.telemetry import write_reports as write
 from veilgrid.errors import InputError
@@ -106,12 +112,12 @@ def test_the_next_day_begins_with_what_is_reported() -> None:
     ("topic", "payload", "problem"),
     [
         ("K_the_s_battery/energy/set", b"3.2", ""),
-        ("K_the_s_battery/energy/set", b"11", "it holds 0 to 10"),
-        ("K_the_s_battery/energy/set", b"nan", "it holds 0 to 10"),
-        ("K_the_s_battery/energy/set", b"full", "no energy in kWh"),
+        ("K_the_s_battery/energy/set", b"11", "holds 0 to 10"),
+        ("K_the_s_battery/energy/set", b"nan", "holds 0 to 10"),
+        ("K_the_s_battery/energy/set", b"full", "not an energy in kWh"),
         ("roof/energy/set", b"1", "stores nothing"),
         ("K_the_s_battery/forecast/set", b"{}", "has no forecast"),
-        ("roof/forecast/set", b"[" * 100_000, "is no forecast"),
+        ("roof/forecast/set", b"[" * 100_000, "is not a forecast"),
         ("roof/forecast/set", b'{"start":"2026-05-05","minutes":15,"kw":[1]}', "offset"),
         ("roof/forecast/set", b'{"start":"2026-05-05T00:00Z","minutes":15,"kw":[-1]}', ">= 0"),
         ("roof/forecast/set", b'{"start":"2026-05-05T00:00Z","minutes":15,"kw":[1,2]}', ""),
@@ -120,7 +126,9 @@ def test_the_next_day_begins_with_what_is_reported() -> None:
 )
 def test_a_report_counts_or_says_why_not(topic: str, payload: bytes, problem: str) -> None:
     before = Reports()
-    after, label, told = taken(f"home/{topic}", payload, [BATTERY, ROOF], "home", START, before)
+    after, label, told = apply_report(
+        f"home/{topic}", payload, [BATTERY, ROOF], "home", START, before
+    )
     assert label == topic.partition("/")[0]
     assert problem in told
     assert (after == before) == bool(problem)
@@ -128,13 +136,14 @@ def test_a_report_counts_or_says_why_not(topic: str, payload: bytes, problem: st
 
 def test_home_assistant_finds_power_energy_and_a_place_for_reports() -> None:
     found = {
-        one.topic: json.loads(one.payload) for one in announced(BATTERY, "home", "homeassistant")
+        one.topic: json.loads(one.payload)
+        for one in discovery_messages(BATTERY, "home", "homeassistant")
     }
     assert [topic.split("/")[1] for topic in found] == ["sensor", "sensor", "number"]
     assert len({entity["unique_id"] for entity in found.values()}) == 3
     published = {
-        planned_day(BATTERY, "home").topic,
-        *(one.topic for one in setpoints(BATTERY, START, "home")),
+        schedule_message(BATTERY, "home").topic,
+        *(one.topic for one in setpoint_messages(BATTERY, START, "home")),
     }
     asked = {entity["state_topic"] for entity in found.values() if "state_topic" in entity}
     asked |= {e["json_attributes_topic"] for e in found.values() if "json_attributes_topic" in e}
@@ -143,7 +152,7 @@ def test_home_assistant_finds_power_energy_and_a_place_for_reports() -> None:
 
 @pytest.mark.parametrize(("hours", "power"), [(-0.1, None), (0, -2.0), (2.99, 1.5), (3, None)])
 def test_the_setpoint_is_that_of_the_present_interval(hours: float, power: float | None) -> None:
-    found = list(setpoints(BATTERY, START + timedelta(hours=hours), "home"))
+    found = list(setpoint_messages(BATTERY, START + timedelta(hours=hours), "home"))
     assert [float(one.payload) for one in found if one.topic.endswith("power")] == (
         [] if power is None else [power]
     )

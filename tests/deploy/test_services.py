@@ -14,19 +14,25 @@ from veilgrid.deploy.daily.bulletin import Bulletin, DayInputs
 from veilgrid.deploy.daily.calendar import horizon_on
 from veilgrid.deploy.daily.store import save_record
 from veilgrid.deploy.day_files import at_gate_closure, forecast_errors_in, keep_plan
+from veilgrid.deploy.devices.agent import AgreedPlans
 from veilgrid.deploy.gate_closure import Turn
+from veilgrid.deploy.node.health import Board
 from veilgrid.deploy.node.role import planned
-from veilgrid.deploy.service.bills import own_readings
+from veilgrid.deploy.service.bills import Archive, own_readings
 from veilgrid.deploy.service.controller import Controller
 from veilgrid.deploy.service.directory import Directory
-from veilgrid.deploy.service.messages import SumJob
+from veilgrid.deploy.service.envelopes import envelope_query
+from veilgrid.deploy.service.messages import SiteStatus, SumJob
 from veilgrid.deploy.service.meters import DeviceReading, MeterHistory, MeterReading
+from veilgrid.deploy.service.operator import OperatorService
 from veilgrid.deploy.service.party import PartyService
 from veilgrid.deploy.service.periods import ended_periods, make_job, objection, period_of
+from veilgrid.deploy.service.status import ServiceStatus
 from veilgrid.deploy.settings import Settings, read_settings
 from veilgrid.errors import InputError
 from veilgrid.forecast.export import forecast_day
 from veilgrid.forecast.rolling import extend
+from veilgrid.mpc.session.coordinator import CommitteeReport
 from veilgrid.scenario.folders import open_scenario, save_scenario
 from veilgrid.tables.reader import Notes
 
@@ -185,7 +191,8 @@ def test_the_controller_falls_back_from_sums_to_its_meter_and_then_to_the_plan(
     base_mva = scenario.network.base_mva
     keep_plan(closed, [planned(home, home.uncontrolled, base_mva, payment=0, cost_alone=0)])
     now_s = [scenario.horizon.local_time(3).timestamp()]
-    controller = Controller(site, lambda: now_s[0])
+    status = ServiceStatus()
+    controller = Controller(site, lambda: now_s[0], status)
     controller.step()
 
     def send(devices: dict) -> str:
@@ -204,14 +211,21 @@ def test_the_controller_falls_back_from_sums_to_its_meter_and_then_to_the_plan(
     assert controller.setpoints()["battery-1"][:2] == ("self-consumption", 0.5)
     assert controller.setpoints()["roof-1"].mode == "local"
     summand = controller.live_summand()
-    summand.on_sum(summand.values + 0.25 / (1e3 * base_mva))
+    summand.on_sum(summand.values + 0.25 / 1e3, 3)
     controller.step()
     assert controller.setpoints()["battery-1"][:2] == ("live", 0.75)
+    assert controller.setpoints()["battery-1"].contributors == 3
     now_s[0] += 10
     controller.step()
     assert controller.setpoints()["battery-1"][:2] == ("self-consumption", 0.5)
     now_s[0] += 10
     assert not controller.setpoints()
+
+    # A battery that is not planned yet is part of the load, which the meter already shows.
+    now_s[0] += 30
+    assert not send(roof | {"battery-1": {"kw": 0.1, "kwh": 9}, "new": {"kw": -1, "kwh": 1}})
+    assert controller.setpoints()["battery-1"][:2] == ("self-consumption", 0.5)
+    assert status.warnings.keys() == {"live_sums", "day_ahead_sums", "forecast"}
 
     assert controller.take_day_summand(str(DAY)).values.shape == (15, 25)
     restarted = Controller(site, lambda: now_s[0])
@@ -225,3 +239,60 @@ def test_the_community_price_needs_a_unit_and_a_daily_deployment(tmp_path: Path)
         veilgrid(*options, "0.12", "--closes", "12:00")
     with pytest.raises(InputError, match="needs --closes"):
         veilgrid(*options, "0.12 EUR/kWh")
+
+
+def test_failing_live_sums_make_the_operator_unhealthy(folder: Path, tmp_path: Path) -> None:
+    settings = read_settings(folder / "nodes" / "operator.toml")
+    directory, board, now_s = Directory(settings), Board("operator", "operator"), [100.0]
+    sites = {name: replace(directory.entries["site-1"], node=name) for name in "abc"}
+    directory.entries |= sites
+    peers, archive = {*sites, *directory.parties}, Archive(tmp_path, dict)
+    status = ServiceStatus(board.update)
+    operator = OperatorService(directory, lambda: peers, lambda: now_s[0], archive, status)
+    for site in sites:
+        operator.on_message(site, SiteStatus(is_live=True))
+    for _ in range(6):
+        assert board.status.is_healthy
+        now_s[0] += 4
+        operator.on_tick()  # No party answers.
+    assert "timed out" in board.status.service_failures["live_sums"]
+    assert not board.status.is_healthy
+    metrics = {metric.name: metric.samples for metric in board.collect()}
+    (problem,), (failed,) = metrics["veilgrid_service_problem"], metrics["veilgrid_sums"]
+    assert problem.labels == {"service": "live_sums", "severity": "failure"}
+    assert (failed.labels, failed.value) == ({"result": "failed"}, 5)
+    ((job, _),) = operator.jobs.values()
+    operator.on_outcome(job, CommitteeReport([], ""))
+    assert board.status.is_healthy
+
+
+def test_a_stored_envelope_limits_the_controller_and_is_served(site: Settings) -> None:
+    site = replaced(site, deployment=replace(site.deployment, risk=0.01))
+    closed = bid(site)
+    scenario = open_scenario(closed.data_folder)
+    home = next(model for model in scenario.day().sites if model.name == "home-1")
+    base_mva, now_s = scenario.network.base_mva, scenario.horizon.local_time(13).timestamp()
+    keep_plan(closed, [planned(home, home.uncontrolled, base_mva, payment=0, cost_alone=0)])
+    controller = Controller(site, lambda: now_s)
+    controller.step()
+    # Import may grow to the end of its path, and export to half of the plan.
+    controller.take_envelope_summand(str(DAY)).on_sum(np.repeat([[3.0], [0.5]], 25, axis=1), 3)
+    planned_kw = 1e3 * (scenario.devices[0].available_mw[13] - home.load_p[13] * base_mva)
+    (signals,) = AgreedPlans(site, ()).signals()
+    assert signals.slots[13].export_max_kw == pytest.approx(planned_kw / 2, abs=1e-5)
+
+    restarted = Controller(site, lambda: now_s)
+    restarted.step()
+    assert restarted.take_envelope_summand(str(DAY)) is None
+    devices = {"roof-1": {"kw": 7, "available_kw": 7}, "battery-1": {"kw": 0, "kwh": 10}}
+    restarted.take_reading("home-1", json.dumps({"grid_kw": -7, "devices": devices}).encode())
+    restarted.step()
+    export_kw = sum(setpoint.kw for setpoint in restarted.setpoints().values())
+    assert export_kw == pytest.approx(planned_kw / 2, abs=1e-3)
+
+
+def test_a_party_computes_envelopes_only_for_all_sites_of_its_bulletin(site: Settings) -> None:
+    site = replaced(site, deployment=replace(site.deployment, risk=0.01))
+    directory = with_bulletins(site, [DAY])
+    assert envelope_query(directory, str(DAY), dict.fromkeys("abc", 1)) is None
+    assert envelope_query(directory, str(DAY), {"site-1": 1}) is None  # The group is too small.

@@ -1,24 +1,27 @@
 """A street that plans, controls and bills for days, as real processes on an accelerated clock.
 
-    python -m tests.support.service_days [DAYS [HOURS_PER_INTERVAL [FOLDER]]]
+    python -m tests.support.service_days [DAYS [FOLDER]]
 
-Four organisations run one party each. The clock jumps from gate closure to noon, where simulated
-meters feed the live control through mosquitto, and on to the next gate closure.
+Four organisations run one party each. The clock jumps from hour to hour. In each hour the homes
+publish their readings through mosquitto, wait for set-points from a sum of all of them, and follow
+those for the hour. At the end, the billed cost is compared with `veilgrid.backtest`.
 """
 
 import contextlib
 import json
 import os
+import re
 import resource
 import subprocess
 import sys
 import tempfile
-import threading
 import time
+from collections import defaultdict
 from collections.abc import Callable, Iterator
-from dataclasses import replace
-from datetime import UTC, date, datetime, timedelta
+from dataclasses import dataclass, replace
+from datetime import date, datetime, timedelta
 from functools import partial
+from itertools import groupby
 from pathlib import Path
 
 import numpy as np
@@ -27,306 +30,506 @@ import paho.mqtt.client as mqtt
 from tests.e2e.test_device_link import mosquitto
 from tests.support.community import veilgrid
 from tests.support.free_ports import free_ports
+from tests.support.shifted_clock import ShiftedClock
+from tests.support.simulated_homes import (
+    NEW_BATTERY,
+    ZONE,
+    Home,
+    backtest_stretch,
+    record_street,
+    select,
+)
 from veilgrid.billing.archive import load_period
 from veilgrid.billing.totals import MeterSeries, compute_totals
 from veilgrid.deploy.mqtt import Broker
 from veilgrid.deploy.next_day import with_keys
-from veilgrid.grid.devices import Battery
-from veilgrid.scenario.folders import open_scenario, save_scenario
-from veilgrid.scenario.scenario import Scenario
+from veilgrid.deploy.node.health import ask_health
+from veilgrid.deploy.settings import read_settings
+from veilgrid.forecast.rolling import cut
+from veilgrid.pki import validity_of
+from veilgrid.scenario.folders import save_scenario
 
-ORGANISATIONS = {"coop": "home-1", "third": "home-2", "fourth": "home-6"}
+BUSES = {
+    name: f"home-{number}"
+    for number, name in enumerate(("coop", "third", "dora", "fay", "fourth", "emil"), 1)
+}
+ORGANISATIONS = ("coop", "third", "fourth")
 """Each runs a party and a home. The operator's host runs the fourth party."""
-HOMES = {"dora": "home-3", "emil": "home-4", "fay": "home-5"}
-TIMEOUT_S = 600.0
-_OFFSET = 10
+JOINER, LEAVER, BUYER, ABSENTEE, FAILING_PARTY = "fay", "emil", "fourth", "dora", "third-party"
+CLOCK_CHANGE = date(2025, 3, 30)
+TIMEOUT_S = 400.0
+_OFFSET = 20
+_DAY = timedelta(1)
 _ROOT = Path(__file__).parents[2]
 
 
-class Street:
-    """The folders, processes, clock and simulated meters of a community."""
+@dataclass(frozen=True, kw_only=True)
+class Programme:
+    """The events of a run. Days are numbered from 0.
 
-    def __init__(self, home: Path, homes: dict[str, str], hours: int, period: str) -> None:
-        self.home, self.dso, self.hours = home, home / "dso", hours
-        self.members = ORGANISATIONS | homes
-        self.first = datetime.now(UTC).date() + timedelta(2)
-        self.broker = Broker(host="127.0.0.1", port=free_ports(1))
-        self.processes: dict[str, subprocess.Popen[bytes]] = {}
-        self.readings: dict[str, dict] = {}
-        self.setpoints: dict[str, dict] = {}
-        self.metered: dict[tuple[str, date], np.ndarray] = {}
-        self.scenario = self._scenario()
-        self.set_clock(self.first - timedelta(1), 14)
-        ports, options = free_ports(2 * _OFFSET), []
-        for number, (name, bus) in enumerate(self.members.items()):
-            role = ("--role", "party") * (name in ORGANISATIONS)
-            veilgrid(
-                "join", home / name, "--bus", bus, *role, "--base-port", ports + 3 + 2 * number
-            )
-            options += ["--request", home / name / f"{name}.request"]
-        veilgrid(
-            *("init", self.dso, "--scenario", save_scenario(self.scenario, home / "small")),
-            *("--closes", "13:30", "--prices", home / "prices-{date}.json", "--valid-days", 365),
-            *("--community-price", "0.15 EUR/kWh", "--base-port", ports, *options),
+    ``joins``, ``battery`` and ``leaves`` are the first days on which those changes count. Outages
+    begin at ``outage_hour`` on their first day, and end at midnight.
+    """
+
+    first: date
+    count: int
+    joins: int
+    battery: int
+    leaves: int
+    offline: range
+    party_down: range
+    valid_days: float
+    outage_hour: int = 0
+    patience_s: int = 20
+    risk: float = 0.01
+
+    @classmethod
+    def spread_over(cls, count: int) -> "Programme":
+        """Spread the events over 5 to 30 days."""
+        offline, down = round(0.3 * count - 1), round(0.6 * count)
+        return cls(
+            first=CLOCK_CHANGE - timedelta(round(0.6 * count) - 1),
+            count=count,
+            joins=round(0.2 * count),
+            battery=round(0.5 * count),
+            leaves=round(0.8 * count),
+            offline=range(offline, offline + 2),
+            party_down=range(down, down + 1),
+            valid_days=round(0.4 * count),
         )
-        keys = {"bulletin_port": free_ports(1), "service_offset": _OFFSET, "patience_s": 40}
-        keys |= {"billing_period": period, "billing_wait_hours": 1}
+
+    def members(self, number: int) -> list[str]:
+        absent = [JOINER] * (number < self.joins) + [LEAVER] * (number >= self.leaves)
+        return [name for name in BUSES if name not in absent]
+
+    def planned(self, number: int) -> list[str]:
+        """Return the members that are online at the gate closure of a day."""
+        is_missed = number - 1 in self.offline
+        return [name for name in self.members(number) if name != ABSENTEE or not is_missed]
+
+
+class Street:
+    """The folders, processes, clock and simulated homes of a community."""
+
+    def __init__(self, folder: Path, programme: Programme) -> None:
+        self.folder, self.dso, self.programme = folder, folder / "dso", programme
+        self.history = record_street(folder / "recorded")
+        self.recorded = self.history.scenario
+        self.homes = {name: Home(self.recorded, bus) for name, bus in BUSES.items()}
+        self.broker = Broker(host="127.0.0.1", port=free_ports(1))
+        self.client = mqtt.Client(mqtt.CallbackAPIVersion.VERSION2)
+        self.processes: dict[str, subprocess.Popen[bytes]] = {}
+        self.setpoints: dict[str, dict] = {}
+        self.expiries: dict[str, set[float]] = defaultdict(set)
+        self.peak_mb: dict[str, float] = {}
+        self.waits_s: list[float] = []
+        self.clock = ShiftedClock(folder / "clock")
+        self.close_gate(0)
+        self._set_up()
+
+    def day(self, number: int) -> date:
+        return self.programme.first + timedelta(number)
+
+    def hours(self, first: int, end: int | None = None) -> range:
+        """Return the intervals of the recorded street on a day, or from one day up to another."""
+        numbers = first, first + 1 if end is None else end
+        return range(*(self.history.start_of(self.day(number)) for number in numbers))
+
+    def type_command(self, *arguments: object) -> str:
+        with self.clock.installed():
+            return veilgrid(*arguments)
+
+    def _set_up(self) -> None:
+        ports, options, founders = free_ports(2 * _OFFSET), [], self.programme.members(0)
+        for number, name in enumerate(founders):
+            role = ("--role", "party") * (name in ORGANISATIONS)
+            address = ("--base-port", ports + 12 + 2 * number % 8)
+            self.type_command("join", self.folder / name, "--bus", BUSES[name], *role, *address)
+            options += ["--request", self.folder / name / f"{name}.request"]
+        # The operator knows the loads of an earlier day, also those of the vacant buses.
+        typical = self._typical_day(list(BUSES.values()))
+        known = {BUSES[name] for name in founders}
+        typical = replace(typical, devices=tuple(d for d in typical.devices if d.bus in known))
+        validity = ("--valid-days", self.programme.valid_days)
+        self.type_command(
+            *("init", self.dso, "--scenario", save_scenario(typical, self.folder / "typical")),
+            *("--closes", "13:30", "--zone", ZONE.key, "--base-port", ports, *validity, *options),
+            *("--prices", self.folder / "prices-{date}.json", "--community-price", "0.15 EUR/kWh"),
+        )
+        keys = {"bulletin_port": free_ports(1), "service_offset": _OFFSET}
+        keys |= {"patience_s": self.programme.patience_s, "member_power_max_kw": 50}
+        keys |= {"risk": self.programme.risk}
+        keys |= {"billing_period": "day", "billing_wait_hours": 6}
         path = self.dso / "deployment.toml"
         path.write_text(with_keys(path.read_text(), {k: json.dumps(v) for k, v in keys.items()}))
-        veilgrid("key", "rotate", self.dso, "--valid-days", 365)
-        for name in self.members:
-            self.take_bundle(name)
+        inputs = self.dso / "inputs.toml"
+        inputs.write_text(
+            re.sub(r"retry_minutes = \d+", "retry_minutes = 1440", inputs.read_text())
+        )
+        self.type_command("key", "rotate", self.dso, *validity)
+        for name in founders:
+            self._join(name, 0, self.dso / "bundles" / f"{name}.bundle")
 
-    def _scenario(self) -> Scenario:
-        """Return the example street with its roofs and batteries."""
-        folder = self.home / "street"
-        veilgrid("new", "street", folder)
-        keys = {"interval_minutes": str(60 * self.hours), "time_zone": '"UTC"'}
-        settings, devices = folder / "scenario.toml", folder / "devices.csv"
-        settings.write_text(with_keys(settings.read_text(), keys))
-        rows = devices.read_text().splitlines(keepends=True)
-        devices.write_text("".join(row for row in rows if not row.startswith("car")))
-        street = open_scenario(folder)
-        kept = tuple(one for one in street.devices if one.kind in ("pv", "battery"))
-        return replace(street, devices=kept)
+    def _typical_day(self, buses: list[str], *, has_new_battery: bool = False):
+        hours = self.hours(-7)
+        part = select(self.recorded, buses, has_new_battery=has_new_battery)
+        return cut(part, hours.start, hours.stop)
 
-    def take_bundle(self, name: str) -> None:
-        bundle = self.dso / "bundles" / f"{name}.bundle"
-        veilgrid("join", self.home / name, bundle, "--mqtt", self.broker.address)
-
-    def set_clock(self, day: date, hour: float) -> None:
-        moment = datetime(day.year, day.month, day.day, tzinfo=UTC) + timedelta(hours=hour)
-        (self.home / "shift.new").write_text(str(moment.timestamp() - time.time()))
-        (self.home / "shift.new").replace(self.home / "shift")
+    def _join(self, name: str, number: int, *approval: object) -> None:
+        """Join, describe the home, and supply its readings up to the day before a gate closure."""
+        self.type_command("join", self.folder / name, *approval, "--mqtt", self.broker.address)
+        self._typical_day([BUSES[name]]).write(self.data_folder(name))
+        part = select(self.recorded, [BUSES[name]], has_new_battery=False)
+        past = cut(part, 0, self.hours(number - 1).start)
+        save_scenario(past, self.data_folder(name) / "history")
 
     def host(self, node: str) -> Path:
         name = node.rpartition("-")[0]
-        return self.home / name if (self.home / name / "nodes").is_dir() and name else self.dso
+        return self.folder / name if name in BUSES else self.dso
 
-    def own(self, name: str) -> Path:
-        return self.home / name / "sites" / f"{name}-site"
+    def data_folder(self, name: str) -> Path:
+        return self.folder / name / "sites" / f"{name}-site"
+
+    def health(self, node: str) -> dict:
+        return ask_health(read_settings(self.host(node) / "nodes" / f"{node}.toml").file.status)[1]
+
+    def log(self, node: str) -> str:
+        return (self.folder / f"{node}.log").read_text()
 
     def start(self, *nodes: str) -> None:
         for node in nodes:
             config = self.host(node) / "nodes" / f"{node}.toml"
-            with (self.home / f"{node}.log").open("ab") as log:
+            with (self.folder / f"{node}.log").open("ab") as log:
                 self.processes[node] = subprocess.Popen(
                     [sys.executable, "-m", "tests.support.shifted_clock", "node", config],
                     cwd=_ROOT,
-                    env=os.environ | {"CLOCK_SHIFT_FILE": str(self.home / "shift")},
+                    env=os.environ | {"CLOCK_SHIFT_FILE": str(self.clock.path)},
                     stdout=log,
                     stderr=subprocess.STDOUT,
                 )
 
-    def stop(self, *nodes: str) -> None:
-        processes = [self.processes.pop(node) for node in nodes]
-        for process in processes:
-            process.terminate()
-        deadline = time.monotonic() + 60
-        for process in processes:
-            try:
-                process.wait(max(deadline - time.monotonic(), 0.1))
-            except subprocess.TimeoutExpired:
-                process.kill()
-                process.wait()
+    def restart(self, node: str) -> None:
+        """Start a process and let the clock wait for it, as a start takes seconds, not hours."""
+        before = len(self.log(node))
+        self.start(node)
+        self.wait(lambda: "ready for live sums" in self.log(node)[before:], f"the start of {node}")
+
+    def kill(self, *nodes: str) -> None:
+        for node in nodes:
+            process = self.processes.pop(node)
+            with contextlib.suppress(OSError, IndexError):  # Only Linux has this file.
+                peak_kb = Path(f"/proc/{process.pid}/status").read_text().split("VmHWM:")[1]
+                peak_mb = int(peak_kb.split()[0]) * 1024 / 1e6
+                self.peak_mb[node] = max(peak_mb, self.peak_mb.get(node, 0.0))
+            process.kill()
+            process.wait()
 
     @contextlib.contextmanager
     def running(self) -> Iterator[None]:
-        """Run the broker, the meters and all processes."""
-        client, done = mqtt.Client(mqtt.CallbackAPIVersion.VERSION2), threading.Event()
+        """Run the broker and the founders' processes."""
 
         def on_message(_client: object, _data: object, message: mqtt.MQTTMessage) -> None:
             self.setpoints[message.topic.split("/")[1]] = json.loads(message.payload)
 
-        def send_readings() -> None:
-            while not done.wait(0.5):
-                for bus, reading in list(self.readings.items()):
-                    client.publish(f"veilgrid/sites/{bus}/meter/set", json.dumps(reading))
-
-        with mosquitto(self.broker, self.home):
-            client.on_message = on_message
-            client.connect(self.broker.host, self.broker.port)
-            client.subscribe("veilgrid/+/setpoint")
-            client.loop_start()
-            meters = threading.Thread(target=send_readings)
-            meters.start()
+        with mosquitto(self.broker, self.folder, "set_tcp_nodelay true\n"):
+            self.client.on_message = on_message
+            self.client.connect(self.broker.host, self.broker.port)
+            self.client.subscribe("veilgrid/+/setpoint")
+            self.client.loop_start()
             try:
                 self.start("operator", "party-1", "site-1")
                 self.start(*(f"{name}-party" for name in ORGANISATIONS))
-                self.start(*(f"{name}-site" for name in self.members))
+                self.start(*(f"{name}-site" for name in self.programme.members(0)))
                 yield
             finally:
-                self.stop(*self.processes)
-                done.set()
-                meters.join()
-                client.disconnect()
-                client.loop_stop()
+                self.kill(*self.processes)
+                self.client.disconnect()
+                self.client.loop_stop()
 
-    def log(self, node: str) -> str:
-        return (self.home / f"{node}.log").read_text()
-
-    def wait(self, is_done: Callable[[], object], what: str) -> float:
-        """Wait for a condition, and return the seconds that it took."""
-        began = time.monotonic()
+    def wait(
+        self, is_done: Callable[[], object], what: str, repeat: Callable[[], object] = bool
+    ) -> float:
+        """Wait for a condition and return the seconds that it took; call ``repeat`` meanwhile."""
+        began = repeated = time.monotonic()
         while not is_done():
+            waited_s = time.monotonic() - began
             is_alive = all(process.poll() is None for process in self.processes.values())
-            if not is_alive or time.monotonic() - began > TIMEOUT_S:
+            if not is_alive or waited_s > TIMEOUT_S:
                 logs = "".join(self.log(node)[-1500:] for node in self.processes)
                 raise AssertionError(f"{what} has not happened; {self.setpoints}\n{logs}")
-            time.sleep(0.05)
+            if time.monotonic() - repeated > 5:
+                repeated = time.monotonic()
+                repeat()
+            time.sleep(0.02 if waited_s < 1 else 0.2)
         return time.monotonic() - began
 
-    def online(self) -> list[str]:
-        return [name for name in self.members if f"{name}-site" in self.processes]
+    def publish_prices(self, number: int) -> None:
+        moment = self.recorded.horizon.local_time
+        rates = [
+            {"start": moment(hour).isoformat(), "end": moment(hour + 1).isoformat()}
+            | {"value": self.recorded.buy[hour] / 1e3}
+            for hour in self.hours(number)
+        ]
+        (self.folder / f"prices-{self.day(number)}.json").write_text(json.dumps(rates))
 
-    def publish_prices(self, day: date) -> None:
-        """Write a flat price that differs from day to day."""
-        span = {"start": f"{day}T00:00:00Z", "end": f"{day + timedelta(1)}T00:00:00Z"}
-        price = 0.30 + 0.01 * ((day - self.first).days % 7)
-        (self.home / f"prices-{day}.json").write_text(json.dumps([{**span, "value": price}]))
+    def close_gate(self, number: int) -> None:
+        if number < self.programme.count:
+            self.publish_prices(number)
+        eve = self.day(number - 1)
+        self.clock.set(datetime(eve.year, eve.month, eve.day, 13, 30, tzinfo=ZONE))
 
-    def plans(self, day: date) -> dict[str, dict]:
-        """Wait for the plans of all members that are online."""
-        paths = {
-            name: self.home / name / "plans" / str(day) / f"{name}-site.json"
-            for name in self.online()
-        }
-        self.wait(lambda: all(path.exists() for path in paths.values()), f"the plan of {day}")
-        plans = {name: json.loads(path.read_text()) for name, path in paths.items()}
-        assert {plan["status"] for plan in plans.values()} == {"converged"}, plans
-        return plans
+    def change_members(self, number: int) -> None:
+        """Type the commands for the changes that count from a day on."""
+        if number == self.programme.joins:
+            invitation = ("member", "invite", self.dso, BUSES[JOINER], "--name", JOINER, "--json")
+            token = json.loads(self.type_command(*invitation))["invitations"][JOINER]
+            self._join(JOINER, number, "--invitation", token)
+            (self.folder / f"{JOINER}-site.log").touch()
+            self.restart(f"{JOINER}-site")
+        if number == self.programme.battery:
+            typical = self._typical_day([BUSES[BUYER]], has_new_battery=True)
+            typical.write(self.data_folder(BUYER))
+            self.homes[BUYER].devices |= {device.name: device for device in typical.devices}
+        if number == self.programme.leaves:
+            self.type_command("member", "leave", self.folder / LEAVER)
 
-    def measure(self, bus: str, load_kw: float) -> None:
-        """Let a home report a load while its roof is dark and its battery is idle and half full."""
-        devices = {
-            one.name: {"kw": 0.0} | ({"kwh": 500 * one.energy_max_mwh} if is_battery else {})
-            for one in self.scenario.devices
-            if one.bus == bus
-            for is_battery in [one.kind == "battery"]
-        }
-        self.readings[bus] = {"grid_kw": load_kw, "devices": devices}
+    def check_plans(self, number: int) -> None:
+        """Wait for a day's plans and sums; exactly the members that are offline are left out."""
+        day, names = self.day(number), self.programme.planned(number)
+        paths = [self.folder / name / "plans" / str(day) / f"{name}-site.json" for name in names]
+        self.wait(lambda: all(path.exists() for path in paths), f"the plan of {day}")
+        absent = {BUSES[name] for name in self.programme.members(number) if name not in names}
+        for plan in [json.loads(path.read_text()) for path in paths]:
+            assert (plan["status"], plan["warnings"]) == ("converged", []), plan
+            assert plan["left_out"].keys() == absent, plan
+            for device in plan["sites"][0]["devices"]:
+                assert len(device["p_mw"]) == len(self.hours(number)), plan
+        line = f"{day}: the day-ahead sums of {len(names)} site processes have arrived"
+        self.wait(lambda: all(line in self.log(f"{name}-site") for name in names), line)
+        if self.programme.risk:
+            line = f"{day}: the operating envelopes have arrived"
+            self.wait(lambda: all(line in self.log(f"{name}-site") for name in names), line)
 
-    def wait_for_batteries(self, mode: str, total_kw: float) -> float:
-        """Wait until the batteries of the homes with readings feed in so much, in this mode."""
-        names = [d.name for d in self.scenario.devices if d.kind == "battery"]
-        names = [n for n in names if any(n in one["devices"] for one in self.readings.values())]
+    def is_online(self, name: str) -> bool:
+        return f"{name}-site" in self.processes
 
-        def is_reached() -> bool:
-            setpoints = [self.setpoints.get(name, {}) for name in names]
-            return all(one.get("mode") == mode for one in setpoints) and (
-                abs(sum(one["kw"] for one in setpoints) - total_kw) < 0.002
-            )
+    def controlled(self, number: int) -> list[str]:
+        return list(filter(self.is_online, self.programme.planned(number)))
 
-        return self.wait(is_reached, f"{total_kw} kW in the mode {mode}")
+    def run_hour(self, number: int, hour: int) -> None:
+        """Publish the readings of an hour, and follow the set-points that answer them."""
+        start, names = self.recorded.horizon.local_time(hour), self.controlled(number)
+        readings = {BUSES[name]: json.dumps(home.read(hour)) for name, home in self.homes.items()}
+        devices = {name: list(self.homes[name].devices) for name in names}
+        if number < self.programme.battery:
+            devices[BUYER] = []
+        powers_kw: dict[str, float] = {}
 
-    def control(self, day: date) -> float:
-        """Check that the batteries cover a neighbour's load; return the reaction time in s."""
-        self.set_clock(day, 12.1)
-        for name in self.online():
-            self.measure(self.members[name], 0.1)
-        total_kw = 0.1 * len(self.online())
-        self.wait_for_batteries("live", total_kw)
-        self.measure("home-2", 0.5)
-        return self.wait_for_batteries("live", total_kw + 0.4)
+        def publish() -> None:
+            for bus, reading in readings.items():
+                self.client.publish(f"veilgrid/sites/{bus}/meter/set", reading)
 
-    def write_readings(self, name: str, day: date, seed: int = 0) -> None:
-        """Write a day's energy readings, as a meter gateway would."""
-        bus = self.members[name]
-        generator = np.random.default_rng([seed, (day - self.first).days, int(bus[-1])])
-        kwh = self.metered[bus, day] = generator.uniform(-1.0, 1.5, 24 // self.hours).round(3)
-        rows = [f"{day}T{self.hours * t:02}:00Z,{value}\n" for t, value in enumerate(kwh)]
-        folder = self.own(name) / str(day)
-        folder.mkdir(exist_ok=True)
-        (folder / ".new").write_text(f"time,{bus}\n{''.join(rows)}")
-        (folder / ".new").replace(folder / "readings_kwh.csv")
-
-    def check_bill(self, folder_name: str) -> None:
-        """Wait until a bill equals the open calculation, and each member has its own statement."""
-
-        def is_right() -> bool:
-            folder = self.dso / "plans" / "bills" / folder_name
-            if not folder.exists():
-                return False
-            bill = load_period(folder).bill
-            days = sorted({moment.date() for moment in bill.terms.horizon.local_times()})
-            zeros = np.zeros(24 // self.hours)
-            series = {
-                member.name: MeterSeries(
-                    np.concatenate([self.metered.get((member.name, day), zeros) for day in days]), 0
-                )
-                for member in bill.terms.members
-            }
-            expected = compute_totals(bill.terms, series, None).members
-            if any(
-                abs(getattr(totals, name) - getattr(statement.totals, name)) > 2
-                for totals, statement in zip(expected, bill.statements, strict=True)
-                for name in totals.__struct_fields__
-            ):
-                return False
-            for name in self.online():
-                own = tuple(one for one in bill.statements if one.member == self.members[name])
-                kept = self.home / name / "plans" / "bills" / folder_name
-                if own and not (kept.exists() and load_period(kept).bill.statements == own):
+        def is_answered() -> bool:
+            for device in [device for name in names for device in devices[name]]:
+                setpoint = self.setpoints.get(device, {})
+                if setpoint.get("contributors") != len(names):
                     return False
+                if datetime.fromisoformat(setpoint["valid_until"]).timestamp() <= start.timestamp():
+                    return False
+                powers_kw[device] = setpoint["kw"]
             return True
 
-        self.wait(is_right, f"the bill {folder_name}")
+        self.clock.set(start)
+        publish()
+        self.waits_s.append(self.wait(is_answered, f"live control at {start}", publish))
+        elapsed_hours = (self.clock.now() - start.timestamp()) / 3600
+        for name, home in self.homes.items():
+            setpoints_kw = {device: powers_kw[device] for device in devices.get(name, ())}
+            if number < self.programme.battery and NEW_BATTERY in home.devices:
+                setpoints_kw[NEW_BATTERY] = 0.0  # It is switched on with its first plan.
+            # A set-point is meant for the rest of the hour, but is applied to all of it.
+            assert home.run(hour, setpoints_kw) <= 0.001 + 5 * elapsed_hours, (start, setpoints_kw)
+
+    def await_renewals(self) -> None:
+        """Let the clock wait for renewals that have been due for hours; they take seconds."""
+        for node in self.processes.keys() - {f"{LEAVER}-site"}:
+            path = self.host(node) / "keys" / f"{node}.pem"
+
+            def is_fresh(node: str = node, path: Path = path) -> bool:
+                expires_s, lifetime_days = validity_of(path.read_bytes())
+                self.expiries[node].add(expires_s)
+                return expires_s - self.clock.now() > 86_400 * lifetime_days / 8
+
+            self.wait(is_fresh, f"the renewal of the certificate of {node}")
+
+    def write_readings(self, number: int) -> None:
+        """Write a day's metered energy, as the members' meter gateways would."""
+        moment = self.recorded.horizon.local_time
+        for name in self.programme.members(number):
+            kwh = self.homes[name].metered_kwh
+            rows = "".join(f"{moment(h).isoformat()},{kwh[h]}\n" for h in self.hours(number))
+            folder = self.data_folder(name) / str(self.day(number))
+            folder.mkdir(exist_ok=True)
+            (folder / ".new").write_text(f"time,{BUSES[name]}\n{rows}")
+            (folder / ".new").replace(folder / "readings_kwh.csv")
+
+    def date_journals(self) -> None:
+        """Give new journals the date of the shifted clock, so that they are pruned in time."""
+        now_s = self.clock.now()
+        for path in self.folder.glob("*/state/*/*.journal"):
+            with contextlib.suppress(FileNotFoundError):
+                if path.stat().st_mtime > now_s:
+                    os.utime(path, (now_s, now_s))
+
+    def is_billed(self, number: int, names: list[str]) -> bool:
+        """Return whether a bill equals the open calculation, and members have their statements."""
+        label, hours = str(self.day(number)), self.hours(number)
+        if not (self.dso / "plans" / "bills" / label).exists():
+            return False
+        bill = load_period(self.dso / "plans" / "bills" / label).bill
+        series = {
+            BUSES[name]: MeterSeries(self.homes[name].metered_kwh[hours.start : hours.stop], 0)
+            for name in self.programme.members(number)
+        }
+        assert sorted(member.name for member in bill.terms.members) == sorted(series)
+        expected = compute_totals(bill.terms, series, None).members
+        if any(
+            abs(getattr(totals, name) - getattr(statement.totals, name)) > 2
+            for totals, statement in zip(expected, bill.statements, strict=True)
+            for name in totals.__struct_fields__
+        ):
+            return False
+        for name in names:
+            statements = tuple(entry for entry in bill.statements if entry.member == BUSES[name])
+            archive = self.folder / name / "plans" / "bills" / label
+            if not (archive.exists() and load_period(archive).bill.statements == statements):
+                return False
+        return True
+
+    def await_bills(self, end: int) -> None:
+        """Wait for the bills of the last days before one, and for their corrections."""
+
+        def let_time_pass() -> None:
+            """Hasten the repetition of a run that has failed, which is due after ten minutes."""
+            if time.monotonic() - began > 3 * self.programme.patience_s:
+                self.clock.set(datetime.fromtimestamp(self.clock.now() + 30, ZONE))
+
+        began = time.monotonic()
+        for number in range(max(end - 4, 0), end):
+            names = list(filter(self.is_online, self.programme.members(number)))
+            is_billed = partial(self.is_billed, number, names)
+            self.wait(is_billed, f"the bill of {self.day(number)}", let_time_pass)
+
+    def switch_hosts(self, number: int, clock_hour: int) -> None:
+        """Cut or restore the power of the hosts whose outage begins or ends now."""
+        programme = self.programme
+        outages = {f"{ABSENTEE}-site": programme.offline, FAILING_PARTY: programme.party_down}
+        for node, days in outages.items():
+            if (number, clock_hour) == (days.start, programme.outage_hour):
+                self.kill(node)
+            elif (number, clock_hour) == (days.stop, 0):
+                self.restart(node)
+
+    def run_day(self, number: int) -> None:
+        programme = self.programme
+        for hour in self.hours(number):
+            clock_hour = self.recorded.horizon.local_time(hour).hour
+            self.switch_hosts(number, clock_hour)
+            self.run_hour(number, hour)
+            self.await_renewals()
+            if clock_hour == 0 and self.is_online(ABSENTEE):
+                self.await_bills(number)
+                if number >= programme.leaves and self.is_online(LEAVER):
+                    self.kill(f"{LEAVER}-site")  # Its last statement has arrived.
+            if clock_hour == 6 and number - 1 in programme.offline and number in programme.offline:
+                estimated = self.dso / "plans" / "bills" / str(self.day(number - 1))
+                self.wait(estimated.exists, "the bill with an estimate")
+            if clock_hour == 13 and number + 1 < programme.count:
+                self.change_members(number + 1)
+                self.close_gate(number + 1)
+                self.check_plans(number + 1)
+        self.write_readings(number)
+        self.date_journals()
+
+    def run(self) -> None:
+        """Live through all days, up to the last bill."""
+        count = self.programme.count
+        self.check_plans(0)
+        for number in range(count):
+            began = time.monotonic()
+            self.run_day(number)
+            print(
+                f"{self.day(number)}: {len(self.hours(number))} hours, "
+                f"{len(self.controlled(number))} of "
+                f"{len(self.programme.members(number))} members controlled, "
+                f"{self.metered_cost(number):.2f} EUR, {time.monotonic() - began:.0f} s",
+                flush=True,
+            )
+        self.switch_hosts(count, 0)
+        self.clock.set(self.recorded.horizon.local_time(self.hours(count).start))
+        self.await_bills(count)
+        assert not [path for path in self.folder.glob("*.log") if "Traceback" in path.read_text()]
+
+    def metered_cost(self, number: int) -> float:
+        """Return the price of a day's net flow of all members, from their meters."""
+        hours = list(self.hours(number))
+        kwh = sum(self.homes[name].metered_kwh[hours] for name in self.programme.members(number))
+        return (
+            float(kwh @ np.where(kwh > 0, self.recorded.buy[hours], self.recorded.sell[hours]))
+            / 1e3
+        )
+
+    def billed_cost(self, number: int) -> float:
+        bill = load_period(self.dso / "plans" / "bills" / str(self.day(number))).bill
+        return sum(statement.total_cents for statement in bill.statements) / 100
+
+    def backtest_costs(self) -> tuple[float, float]:
+        """Return the costs of `backtest` and of all homes alone.
+
+        Each stretch of equal members and devices is a backtest that continues from the stored
+        energy of the previous one. The backtests have no outages.
+        """
+        programme, stored_kwh, costs = self.programme, {}, np.zeros(2)
+        for (names, has_battery), numbers in groupby(
+            range(programme.count), lambda n: (programme.members(n), n >= programme.battery)
+        ):
+            days = [self.day(number) for number in numbers]
+            part = select(self.recorded, [BUSES[n] for n in names], has_new_battery=has_battery)
+            costs += np.sum(
+                backtest_stretch(part, days[0], days[-1], programme.risk, stored_kwh), axis=1
+            )
+        return float(costs[0]), float(costs[1])
+
+    def expiry_count(self) -> int:
+        """Return how many certificates of each process have expired, at least."""
+        nodes = self.expiries.keys() - {f"{JOINER}-site", f"{LEAVER}-site"}
+        return min(sum(end < self.clock.now() for end in self.expiries[node]) for node in nodes)
 
 
-def run_days(home: Path, count: int, hours: int) -> None:
-    """Run six homes for some days, with a join, a new battery, two outages and a member leaving."""
-    street = Street(home, {name: HOMES[name] for name in ("dora", "emil")}, hours, "day")
-    days = [street.first + timedelta(number) for number in range(count)]
-    for day in [*days, days[-1] + timedelta(1)]:
-        street.publish_prices(day)
+def main(count: int, folder: Path) -> None:
+    street = Street(folder, Programme.spread_over(count))
     with street.running():
-        for number, day in enumerate(days):
-            street.plans(day)
-            reaction_s = street.control(day)
-            print(f"{day}: planned for {len(street.online())} homes, reaction {reaction_s:.1f} s")
-            street.readings.clear()
-            for name in street.members:
-                if (street.home / name / "plans").exists():
-                    street.write_readings(name, day)
-            _close_gate(street, day, number + 1, count)
-        street.plans(days[-1] + timedelta(1))
-        street.set_clock(days[-1], 26)
-        for day in days:
-            street.check_bill(str(day))
-    usage = resource.getrusage(resource.RUSAGE_CHILDREN)
-    print(f"{count} bills equal the open calculation; {usage.ru_utime + usage.ru_stime:.0f} CPU s")
-
-
-def _close_gate(street: Street, day: date, following: int, count: int) -> None:
-    """Let the events of the following day happen, and move the clock past its gate closure."""
-    joins, fails, crashes, leaves = (round(count * share) for share in (0.2, 0.4, 0.6, 0.8))
-    if following == joins:
-        veilgrid("join", street.home / "fay", "--bus", HOMES["fay"])
-        veilgrid("member", "add", street.dso, street.home / "fay" / "fay.request")
-        street.members["fay"] = HOMES["fay"]
-        street.take_bundle("fay")
-        _buy_battery(street, "emil")
-    if following == leaves:
-        veilgrid("member", "leave", street.home / "emil")
-        del street.members["emil"]
-    outages = {"dora-site": (fails, fails + 2), "third-party": (crashes, crashes + 1)}
-    street.stop(*(node for node, (first, _) in outages.items() if following == first))
-    returning = [node for node, (_, end) in outages.items() if following == end]
-    for node in returning + ["fay-site"] * (following == joins):
-        (street.home / f"{node}.log").write_text("")
-        street.start(node)
-        street.wait(partial(street.log, node), f"the start of {node}")
-    street.set_clock(day, 14)
-
-
-def _buy_battery(street: Street, name: str) -> None:
-    old = next(one for one in street.scenario.devices if isinstance(one, Battery))
-    new = replace(old, name="battery-new", bus=street.members[name])
-    street.scenario = replace(street.scenario, devices=(*street.scenario.devices, new))
-    street.scenario.own_part([new.bus]).write(street.own(name))
+        street.run()
+    metered = sum(map(street.metered_cost, range(count)))
+    billed, (expected, alone) = sum(map(street.billed_cost, range(count))), street.backtest_costs()
+    usage, waits_s = resource.getrusage(resource.RUSAGE_CHILDREN), street.waits_s
+    members_mb = [mb for node, mb in street.peak_mb.items() if node.endswith("-site")]
+    print(
+        f"{count} days planned and billed; certificates expired {street.expiry_count()} times\n"
+        f"metered {metered:.2f} EUR, billed {billed:.2f}, backtest {expected:.2f} "
+        f"({100 * (metered / expected - 1):+.2f} %), alone {alone:.2f}\n"
+        f"from readings to set-points in {len(waits_s)} hours: median {np.median(waits_s):.1f} s, "
+        f"{sum(wait_s > 5 for wait_s in waits_s)} above 5 s, longest {max(waits_s):.1f} s\n"
+        f"{usage.ru_utime + usage.ru_stime:.0f} CPU s; a member's process had at most "
+        f"{max(members_mb, default=np.nan):.0f} MB resident"
+    )
+    assert street.expiry_count() >= 2
+    assert abs(billed - metered) <= 0.1 * count
+    assert abs(metered / expected - 1) <= 0.02
 
 
 if __name__ == "__main__":
     with tempfile.TemporaryDirectory() as scratch:
-        count, hours, home = (*sys.argv[1:], *("30", "1", scratch)[len(sys.argv) - 1 :])
-        run_days(Path(home), int(count), int(hours))
+        days, place = (*sys.argv[1:], *("30", scratch)[len(sys.argv) - 1 :])
+        Path(place).mkdir(exist_ok=True)
+        main(int(days), Path(place))

@@ -1,17 +1,28 @@
-"""Run `veilgrid` with a wall clock that is ahead by the seconds in the file `$CLOCK_SHIFT_FILE`.
+"""A wall clock that all processes of a test share, and that the test moves in jumps.
 
-Timeouts use the monotonic clock and TLS uses the system's, so both stay real.
+    CLOCK_SHIFT_FILE=FILE python -m tests.support.shifted_clock COMMAND ...
+
+runs `veilgrid COMMAND ...` on that clock. Timeouts use the monotonic clock and stay real.
+Certificates are issued on the shifted clock. OpenSSL only knows the system's clock, so its check
+of their dates is replaced by the same check on the shifted one, at the end of each handshake.
 """
 
+import contextlib
+import mmap
 import os
+import ssl
 import sys
-import threading
 import time
-from datetime import datetime, tzinfo
+from collections.abc import Iterator
+from datetime import datetime, timedelta, tzinfo
 from pathlib import Path
+from typing import Any
 
-_real_time = time.time
-_shift_s = [0.0]
+from cryptography.x509 import CertificateBuilder
+
+_NO_CHECK_TIME = 0x200000
+"""OpenSSL's X509_V_FLAG_NO_CHECK_TIME."""
+_system_time = time.time
 
 
 class _ShiftedDatetime(datetime):
@@ -20,22 +31,70 @@ class _ShiftedDatetime(datetime):
         return datetime.fromtimestamp(time.time(), tz)
 
 
-def _follow(path: Path) -> None:
-    while True:
-        time.sleep(0.2)
-        _shift_s[0] = float(path.read_text())
+class ShiftedClock:
+    """The offset from the system's clock, in a file that every process maps into memory."""
+
+    def __init__(self, path: Path) -> None:
+        self.path = path
+        if not path.exists():
+            path.write_bytes(bytes(8))
+        with path.open("r+b") as file:
+            self._shift_s = memoryview(mmap.mmap(file.fileno(), 8)).cast("d")
+
+    def now(self) -> float:
+        return _system_time() + self._shift_s[0]
+
+    def set(self, moment: datetime) -> None:
+        self._shift_s[0] = moment.timestamp() - _system_time()
+
+    @contextlib.contextmanager
+    def installed(self) -> Iterator[None]:
+        """Put this process on the shifted clock."""
+        handshake, wrap = ssl.SSLSocket.do_handshake, ssl.SSLContext.wrap_socket
+
+        def wrap_socket(context: ssl.SSLContext, *arguments: Any, **options: Any) -> ssl.SSLSocket:
+            context.verify_flags |= _NO_CHECK_TIME
+            return wrap(context, *arguments, **options)
+
+        def do_handshake(link: ssl.SSLSocket, *arguments: Any) -> None:
+            handshake(link, *arguments)
+            if peer := link.getpeercert():
+                first, last = (
+                    ssl.cert_time_to_seconds(peer[key]) for key in ("notBefore", "notAfter")
+                )
+                if not first <= self.now() <= last:
+                    error = ssl.SSLCertVerificationError(1, "certificate has expired")
+                    error.verify_code, error.verify_message = 10, "certificate has expired"
+                    error.reason = "CERTIFICATE_VERIFY_FAILED"
+                    raise error
+
+        def shift_date(name: str) -> Any:
+            method = getattr(CertificateBuilder, name)
+            return lambda builder, at: method(builder, at + timedelta(seconds=self._shift_s[0]))
+
+        patches = [
+            (time, "time", self.now),
+            (ssl.SSLContext, "wrap_socket", wrap_socket),
+            (ssl.SSLSocket, "do_handshake", do_handshake),
+            (CertificateBuilder, "not_valid_before", shift_date("not_valid_before")),
+            (CertificateBuilder, "not_valid_after", shift_date("not_valid_after")),
+        ]
+        with contextlib.ExitStack() as stack:
+            for owner, name, value in patches:
+                stack.callback(setattr, owner, name, getattr(owner, name))
+                setattr(owner, name, value)
+            yield
 
 
 def main() -> None:
-    path = Path(os.environ["CLOCK_SHIFT_FILE"])
-    _shift_s[0] = float(path.read_text())
-    time.time = lambda: _real_time() + _shift_s[0]
-    threading.Thread(target=_follow, args=(path,), daemon=True).start()
-    from veilgrid.cli import main as run
-    from veilgrid.deploy.devices import agent, mqtt_link
+    with ShiftedClock(Path(os.environ["CLOCK_SHIFT_FILE"])).installed():
+        from veilgrid.cli import main as run
+        from veilgrid.deploy.devices import agent, mqtt_link
+        from veilgrid.deploy.service import meters
 
-    agent.datetime = mqtt_link.datetime = _ShiftedDatetime
-    sys.exit(run())
+        agent.datetime = mqtt_link.datetime = _ShiftedDatetime
+        meters.HOLD_S += 3600  # The clock jumps by an hour from one reading to the next.
+        sys.exit(run())
 
 
 if __name__ == "__main__":

@@ -1,4 +1,4 @@
-"""The two yardsticks of a backtest: every site alone, and the optimum with perfect foresight."""
+"""The two baselines of a backtest: every site alone, and the optimum with perfect foresight."""
 
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, replace
@@ -7,7 +7,8 @@ from typing import Any, Final
 
 from veilgrid.backtesting.flows import FlowRecord
 from veilgrid.backtesting.operation import operate_alone
-from veilgrid.backtesting.planning import site_models, site_terms, without_network_limits
+from veilgrid.backtesting.planning import site_models, without_network_limits
+from veilgrid.control.policy import site_terms
 from veilgrid.coordination.baselines import central
 from veilgrid.coordination.outcome import Coordination
 from veilgrid.errors import InputError
@@ -21,10 +22,10 @@ from veilgrid.plan.integer_choices import Choosing, coordinated
 from veilgrid.scenario.scenario import Scenario
 
 WINDOW_DAYS: Final = 7
-"""The yardsticks advance by so many days at a time, which bounds their memory."""
+"""The baselines advance by this many days at a time, which bounds their memory."""
 
 OVERLAP_HOURS: Final = 48
-"""How far the optimisation with perfect foresight looks beyond each window."""
+"""The optimisation with perfect foresight looks this many hours beyond each window."""
 
 
 @dataclass(frozen=True)
@@ -109,7 +110,7 @@ def _pays_to_sell(part: Scenario) -> bool:
     """Return whether some meter earns more for export than it pays for import at some time."""
     names = [str(bus.name) for bus in part.network.buses]
     charges = charges_of(part.contracts, names, part.buy, part.sell)
-    return any(own and (own.import_price + own.export_price < 0.0).any() for own in charges)
+    return any(fees and (fees.import_price + fees.export_price < 0.0).any() for fees in charges)
 
 
 def _perfect_windows(period: Period) -> Iterator[tuple[int, int, int]]:

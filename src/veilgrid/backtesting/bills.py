@@ -29,12 +29,12 @@ def member_costs(
     charges = price_allocation(net_kwh, allocate(net_kwh), buy / 1e3, sell / 1e3, price / 1e3)
     costs = np.array(charges.total if is_shared else charges.alone)
     names = [str(bus.name) for bus in period.network.buses]
-    for bus, own in enumerate(charges_of(period.contracts, names, period.buy, period.sell)):
-        if own is not None:
-            drawn, fed = np.maximum(net_mw[bus], 0.0), np.maximum(-net_mw[bus], 0.0)
-            peak = np.maximum.accumulate(np.maximum(drawn - own.peak_reached_mw, 0.0))
-            costs[bus] += hours * (own.import_price * drawn + own.export_price * fed)
-            costs[bus] += own.peak_price * np.diff(peak, prepend=0.0)
+    for bus, fees in enumerate(charges_of(period.contracts, names, period.buy, period.sell)):
+        if fees is not None:
+            import_mw, export_mw = np.maximum(net_mw[bus], 0.0), np.maximum(-net_mw[bus], 0.0)
+            peak = np.maximum.accumulate(np.maximum(import_mw - fees.peak_reached_mw, 0.0))
+            costs[bus] += hours * (fees.import_price * import_mw + fees.export_price * export_mw)
+            costs[bus] += fees.peak_price * np.diff(peak, prepend=0.0)
     return costs
 
 

@@ -1,4 +1,4 @@
-"""The record of what sites and devices did during a period, and the state that it leaves."""
+"""The record of the flows of sites and devices during a period, and their final state."""
 
 from collections.abc import Mapping
 
@@ -44,18 +44,18 @@ class FlowRecord:
         """Record each site's set-points, (group, interval), for the first intervals of ``part``."""
         base, hours = part.network.base_mva, part.horizon.hours
         devices = {device.name: device for device in part.devices}
-        for bus, own in setpoints.items():
-            model, count = models[bus], own.shape[1]
+        for bus, site_setpoints in setpoints.items():
+            model, count = models[bus], site_setpoints.shape[1]
             at = slice(start - self.start, start - self.start + count)
-            active, reactive = model.net_demand(own)
+            active, reactive = model.net_demand(site_setpoints)
             self.net_p_mw[bus, at], self.net_q_mvar[bus, at] = base * active, base * reactive
-            self.device_cost[bus, at] = model.device_cost(own)
+            self.device_cost[bus, at] = model.device_cost(site_setpoints)
             name = str(part.network.buses[bus].name)
             self.peak_mw[name] = max(self.peak_mw.get(name, 0.0), base * float(active.max()))
             for group, span in enumerate(model.spans):
-                row, values = self.devices[device_name(span.device)], base * own[group]
-                drawn = model.demand_p[group, :count] * values
-                self.p_mw[row, at] -= drawn
+                row, values = self.devices[device_name(span.device)], base * site_setpoints[group]
+                demand_mw = model.demand_p[group, :count] * values
+                self.p_mw[row, at] -= demand_mw
                 self.q_mvar[row, at] -= model.demand_q[group, :count] * values
                 device = devices[span.device]
                 if span.group == "energy":
@@ -67,5 +67,5 @@ class FlowRecord:
                     self.energy_mwh[row, at][present] = values[present]
                     self.state_mwh[span.device] = float(values[-1])
                 elif hasattr(device, "energy_required_mwh"):
-                    delivered = getattr(device, "charge_efficiency", 1.0) * hours * drawn.sum()
+                    delivered = getattr(device, "charge_efficiency", 1.0) * hours * demand_mw.sum()
                     self.state_mwh[span.device] = self.state_mwh.get(span.device, 0.0) + delivered

@@ -83,7 +83,7 @@ def operate(
             states[bus], missing = advance(model, t, state, setpoints, 1.0 / steps)
             unserved += missing
             means[bus][:, t] += setpoints / steps
-            _note_energy(model, states[bus], means[bus][:, t])
+            _record_energy(model, states[bus], means[bus][:, t])
     return Operation(means, unserved)
 
 
@@ -93,11 +93,11 @@ def operate_alone(model: SiteModel, terms: SiteTerms, count: int) -> Floats:
     for t in range(count if model.spans else 0):
         setpoints[:, t] = self_consume(model, t, state, terms)
         state = advance(model, t, state, setpoints[:, t])[0]
-        _note_energy(model, state, setpoints[:, t])
+        _record_energy(model, state, setpoints[:, t])
     return setpoints
 
 
-def _note_energy(model: SiteModel, state: SiteState, setpoints: Floats) -> None:
+def _record_energy(model: SiteModel, state: SiteState, setpoints: Floats) -> None:
     for store, energy in zip(model.stores, state.energy, strict=True):
         if store.energy is not None:
             setpoints[store.energy] = energy

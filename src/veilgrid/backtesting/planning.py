@@ -17,14 +17,14 @@ from veilgrid.control.envelope import (
     safety_factor,
     site_envelope,
     site_paths,
+    uncontrollable_errors,
 )
 from veilgrid.control.model import SiteModel, site_model
-from veilgrid.control.policy import Policy, SiteTerms, day_ahead_contribution, make_policy
+from veilgrid.control.policy import Policy, day_ahead_contribution, make_policy, site_terms
 from veilgrid.control.sums import Aggregator
 from veilgrid.coordination.outcome import Coordination, RunStatus
 from veilgrid.errors import InputError, RunAborted
 from veilgrid.forecast.outlook import Outlook
-from veilgrid.grid.contract import charges_of
 from veilgrid.grid.day import Day
 from veilgrid.grid.lindistflow import Limits
 from veilgrid.grid.network import Floats
@@ -62,15 +62,6 @@ def site_models(scenario: Scenario, day: Day, members: tuple[int, ...]) -> dict[
     return {bus: site_model(day.sites[bus], scenario.devices, base) for bus in members}
 
 
-def site_terms(scenario: Scenario, day: Day) -> list[SiteTerms]:
-    """Return the prices and the connection limits of each bus."""
-    names = [str(site.name) for site in day.sites]
-    return [
-        SiteTerms.of(day.buy, day.sell, charges, day.horizon.hours, day.network.base_mva)
-        for charges in charges_of(scenario.contracts, names, scenario.buy, scenario.sell)
-    ]
-
-
 def prepare_day(
     outlook: Outlook,
     members: tuple[int, ...],
@@ -97,24 +88,18 @@ def prepare_day(
         if positions is not None:
             envelopes = {bus: site_envelope(paths[bus], positions) for bus in members}
             problems += ["no envelope was safe in some intervals"] * bool(np.min(positions) < 0.0)
-    held = envelopes or _hold_binding_plan(day, limits, setpoints, members)
-    own = {
+    site_limits = envelopes or _hold_binding_plan(day, limits, setpoints, members)
+    contributions = {
         bus: day_ahead_contribution(models[bus], plans[bus], errors[bus], hours) for bus in members
     }
-    sums = None if scheme == "alone" else aggregator.total(own)
+    sums = None if scheme == "alone" else aggregator.total(contributions)
     policies = {}
     for bus, terms in enumerate(site_terms(scenario, day)):
         if bus in models:
-            limited = _within(terms, held[bus]) if bus in held else terms
-            total = own[bus] if sums is None else sums
+            limited = terms.within(*site_limits[bus]) if bus in site_limits else terms
+            total = contributions[bus] if sums is None else sums
             policies[bus] = make_policy(models[bus], plans[bus], errors[bus], total, limited, hours)
     return DayAhead(policies=policies, envelopes=envelopes, problems=tuple(problems))
-
-
-def _within(terms: SiteTerms, envelope: Envelope) -> SiteTerms:
-    """Add an envelope to a site's limits; those of its connection take precedence."""
-    lower, upper = (np.clip(limit, terms.lower, terms.upper) for limit in envelope)
-    return replace(terms, lower=lower, upper=upper)
 
 
 def _margins(
@@ -129,10 +114,7 @@ def _margins(
     block, count = max(60 // horizon.interval_minutes, 1), horizon.interval_count
     firm = outlook.load_errors.copy()
     for bus, model in models.items():
-        available = model.upper[model.renewable].sum(axis=0)
-        must_run = model.lower[model.renewable].sum(axis=0)
-        share = np.divide(must_run, available, out=np.zeros(count), where=available > 0.0)
-        firm[bus] -= share * outlook.generation_errors[bus]
+        firm[bus] = uncontrollable_errors(model, firm[bus], outlook.generation_errors[bus])
     margins = []
     for active in (outlook.net_errors, firm):
         reactive = outlook.reactive_errors
@@ -198,8 +180,8 @@ def _coordinate(day: Day, scheme: str, margins: Margins | None) -> Coordination:
     if margins is None:
         return plan_day(day, scheme).outcome
 
-    def drive(part: Day, given: Limits, *arguments: Any, **options: Any) -> Coordination:
-        return solve(part, narrow(given, margins), *arguments, **options)
+    def drive(part: Day, full_limits: Limits, *arguments: Any, **options: Any) -> Coordination:
+        return solve(part, narrow(full_limits, margins), *arguments, **options)
 
     return plan_day(day, scheme, drive=drive).outcome
 
@@ -207,7 +189,7 @@ def _coordinate(day: Day, scheme: str, margins: Margins | None) -> Coordination:
 def _hold_binding_plan(
     day: Day, limits: Limits, setpoints: list[Floats], members: tuple[int, ...]
 ) -> dict[int, Envelope]:
-    """Without a stated risk, limit each site to its plan where the plan is at a network limit."""
+    """Limit each site to its plan where that is at a network limit; used without a risk."""
     if limits.are_absent:
         return {}
     planned = day.demands(setpoints)[0]

@@ -36,10 +36,10 @@ from veilgrid.scenario.scenario import Scenario
 from veilgrid.tables.reader import meant, several
 
 RISK_HISTORY_DAYS: Final = 3
-"""Margins need the forecast errors of at least so many days."""
+"""Margins need the forecast errors of at least this many days."""
 
 _FLOW_INTERVALS: Final = 2000
-"""The AC power flow handles so many intervals at a time."""
+"""The AC power flow handles this many intervals at a time."""
 
 Progress = Callable[[str, float], None]
 """Receives the name of a stage and the fraction of it that is done."""
@@ -55,7 +55,7 @@ class _Options:
 
 @dataclass
 class _Run:
-    """What the day-by-day replay collects; ``problems`` lists the dates of each fallback."""
+    """The results of the day-by-day replay; ``problems`` lists the dates of each fallback."""
 
     flows: FlowRecord
     forecast_mw: Floats
@@ -333,7 +333,7 @@ def _replay(
         operation = operate(prepared.policies, measured, count, live)
         flows.add(actual, start, measured, operation.setpoints)
         at = slice(start - origin, end - origin)
-        _note_forecast(run, outlook, at)
+        _record_forecast(run, outlook, at)
         for bus, envelope in prepared.envelopes.items():
             if run.envelopes_mw is None:
                 run.envelopes_mw = np.full((2, *flows.net_p_mw.shape), np.nan)
@@ -355,7 +355,7 @@ def _net_load_mw(scenario: Scenario) -> Floats:
     return net
 
 
-def _note_forecast(run: _Run, outlook: Outlook, at: slice) -> None:
+def _record_forecast(run: _Run, outlook: Outlook, at: slice) -> None:
     count, net = at.stop - at.start, _net_load_mw(outlook.scenario)
     errors = outlook.net_errors.sum(axis=0) * outlook.scenario.network.base_mva
     run.forecast_mw[:, at] = net[:, :count]
@@ -370,12 +370,12 @@ def _site_results(
     errors_kw: Floats,
     is_shared: bool,
 ) -> tuple[SiteResult, ...]:
-    own, alone = costs.sum(axis=1), costs_alone.sum(axis=1)
-    payments = is_shared * compensation(alone - own, np.abs(flows.net_p_mw).sum(axis=1))
+    shared, alone = costs.sum(axis=1), costs_alone.sum(axis=1)
+    payments = is_shared * compensation(alone - shared, np.abs(flows.net_p_mw).sum(axis=1))
     return tuple(
         SiteResult(
             site=str(period.sessions.network.buses[bus].name),
-            cost=float(own[bus] - payments[bus]),
+            cost=float(shared[bus] - payments[bus]),
             cost_alone=float(alone[bus]),
             compensation=float(payments[bus]) + 0.0,
             forecast_error_kw=float(errors_kw[bus]),

@@ -24,7 +24,7 @@ class SiteResult:
     cost
         Its bill and its device costs, after compensation.
     compensation
-        What it receives from the other members; negative if it pays.
+        The payment from the other members; negative if it pays.
     forecast_error_kw
         Mean absolute error of the day-ahead forecast of its load minus its generation.
     """
@@ -37,7 +37,7 @@ class SiteResult:
 
     @property
     def saving(self) -> float:
-        """Its cost alone minus its cost in the community."""
+        """The member's cost alone minus its cost in the community."""
         return self.cost_alone - self.cost
 
 
@@ -48,7 +48,7 @@ class NetworkResult:
     Attributes
     ----------
     is_violated
-        Whether a voltage limit or a rating is broken, or no power flow exists.
+        True where a voltage limit or a rating is broken, or no power flow exists.
     voltage_min_pu, voltage_max_pu, loading_max
         The extremes over all buses and branches; NaN without a power flow.
     """
@@ -70,7 +70,7 @@ class NetworkResult:
         return float(self.is_violated.mean())
 
     def summary(self) -> dict[str, float]:
-        """Return the two figures as a JSON object."""
+        """Return the count and the share as a JSON object."""
         return {"intervals": self.intervals, "share": self.share}
 
 
@@ -104,7 +104,7 @@ class ForecastQuality:
 
 @dataclass(frozen=True, kw_only=True)
 class Backtest:
-    """What a community would have paid, had it forecast, planned and controlled each day.
+    """The costs and flows of a community that forecasts, plans and controls each day.
 
     Attributes
     ----------
@@ -226,7 +226,7 @@ def _result_tables(result: Backtest) -> dict[str, pd.DataFrame]:
             p_kw=flows.p_mw,
             q_kvar=flows.q_mvar,
             energy_kwh=flows.energy_mwh,
-            available_kw=np.array([getattr(one, "available_mw", unknown) for one in devices]),
+            available_kw=np.array([getattr(device, "available_mw", unknown) for device in devices]),
         ),
         "meters": by_interval(
             {"site": [site.site for site in result.sites]},

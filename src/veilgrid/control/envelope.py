@@ -15,7 +15,6 @@ from dataclasses import dataclass, field, replace
 from typing import Final, NamedTuple
 
 import numpy as np
-from scipy.special import stdtrit
 
 from veilgrid.control.model import SiteModel
 from veilgrid.control.sums import Aggregator, Contributions
@@ -29,10 +28,13 @@ MARGIN_SHARE_MAX: Final = 0.1
 """The share of a limit's room that a plan gives up at most for controllable errors."""
 
 LOSS_ALLOWANCE: Final = 1.5
-"""LinDistFlow overstates a squared voltage by about the square of its drop; so many are kept."""
+"""LinDistFlow overstates a squared voltage by about the square of its drop; this is the margin."""
 
 DROP_WITHOUT_LIMIT: Final = 0.1
 """The relative voltage drop that is assumed for losses where no lower voltage limit exists."""
+
+ABSENCE_SHARE_MAX: Final = 0.5
+"""The share of a limit's room that is kept at most for sites whose demand is unknown."""
 
 _SIDE_COSINE_MIN: Final = 0.3
 """Sides of a rating polygon that face mostly reactive power are left to the plan."""
@@ -51,7 +53,7 @@ class Envelope(NamedTuple):
 
 @dataclass(frozen=True)
 class Margins:
-    """What is kept from each limit: (bus, interval) arrays in squared per-unit and per-unit."""
+    """Safety margins, (bus, interval): for voltages in squared per-unit, for ratings per-unit."""
 
     voltage: Floats = field(repr=False)
     rating: Floats = field(repr=False)
@@ -59,6 +61,8 @@ class Margins:
 
 def safety_factor(risk: float, day_count: int) -> float:
     """Return the two-sided prediction factor for the root mean square of ``day_count`` errors."""
+    from scipy.special import stdtrit
+
     widening = np.sqrt((day_count + 1.0) / (day_count - 1.0))
     return float(stdtrit(day_count - 1, 1.0 - risk / 2.0) * widening)
 
@@ -80,18 +84,33 @@ def combine_errors(
     interval_count: int,
 ) -> Margins | None:
     """Combine each site's :func:`error_contribution` into margins; None if too few contribute."""
-    count, rated = len(limits.tree), limits.rated
-    voltage = np.stack([limits.shared_resistance, limits.shared_reactance], axis=2)
-    below = limits.tree.subtree[rated].toarray()[..., np.newaxis]
-    deviation = aggregator.deviation(
-        errors, np.concatenate([voltage, below * [1, 0], below * [0, 1]])
-    )
+    deviation = aggregator.deviation(errors, error_weights(limits))
     if deviation is None:
         return None
-    margin = factor * np.repeat(deviation, block, axis=1)[:, :interval_count]
+    return error_margins(limits, factor * deviation, block, interval_count)
+
+
+def error_weights(limits: Limits) -> Floats:
+    """Return the effect of each bus's errors on the voltages and rated flows, (row, bus, 2)."""
+    voltage = np.stack([limits.shared_resistance, limits.shared_reactance], axis=2)
+    below = limits.tree.subtree[limits.rated].toarray()[..., np.newaxis]
+    return np.concatenate([voltage, below * [1, 0], below * [0, 1]])
+
+
+def error_margins(limits: Limits, spread: Floats, block: int, interval_count: int) -> Margins:
+    """Convert the spread of each row of :func:`error_weights`, (row, block), into margins."""
+    count, margin = len(limits.tree), np.repeat(spread, block, axis=1)[:, :interval_count]
     rating = np.zeros((count, interval_count))
-    rating[rated] = np.hypot(*np.split(margin[count:], 2))
+    rating[limits.rated] = np.hypot(*np.split(margin[count:], 2))
     return Margins(margin[:count], rating)
+
+
+def uncontrollable_errors(model: SiteModel, load: Floats, generation: Floats) -> Floats:
+    """Return the errors of a site's load and of the generation that it cannot curtail."""
+    available = model.upper[model.renewable].sum(axis=0)
+    must_run = model.lower[model.renewable].sum(axis=0)
+    share = np.divide(must_run, available, out=np.zeros_like(available), where=available > 0.0)
+    return np.asarray(load - share * generation)
 
 
 def planning_margins(limits: Limits, whole: Margins, uncontrollable: Margins) -> Margins:
@@ -100,14 +119,28 @@ def planning_margins(limits: Limits, whole: Margins, uncontrollable: Margins) ->
     Controllers can absorb the remaining errors of generation by curtailment. The margin for the
     errors that they cannot absorb is never capped.
     """
+    capped = _cap(limits, whole, MARGIN_SHARE_MAX)
+    return Margins(
+        np.maximum(capped.voltage, uncontrollable.voltage),
+        np.maximum(capped.rating, uncontrollable.rating),
+    )
+
+
+def absence_margins(limits: Limits, power: Floats) -> Margins:
+    """Return the margins, (bus, 1), for an unknown import or export of ``power`` at each bus."""
+    rating = np.zeros(len(power))
+    rating[limits.rated] = (limits.tree.subtree @ power)[limits.rated]
+    margins = Margins((limits.shared_resistance @ power)[:, np.newaxis], rating[:, np.newaxis])
+    return _cap(limits, margins, ABSENCE_SHARE_MAX)
+
+
+def _cap(limits: Limits, margins: Margins, share: float) -> Margins:
+    """Cap margins at a share of the room that each limit leaves in an unloaded network."""
     slack = limits.tree.slack_voltage_pu**2
     sides = [side for side in (limits.squared_min, limits.squared_max) if side is not None]
-    voltage = MARGIN_SHARE_MAX * min((abs(side - slack) for side in sides), default=0.0)
-    rating = MARGIN_SHARE_MAX * limits.tree.rating_pu[:, np.newaxis]
-    return Margins(
-        np.maximum(np.minimum(whole.voltage, voltage), uncontrollable.voltage),
-        np.maximum(np.minimum(whole.rating, rating), uncontrollable.rating),
-    )
+    voltage = share * min((abs(side - slack) for side in sides), default=0.0)
+    rating = share * limits.tree.rating_pu[:, np.newaxis]
+    return Margins(np.minimum(margins.voltage, voltage), np.minimum(margins.rating, rating))
 
 
 def narrow(limits: Limits, margins: Margins) -> Limits:
@@ -158,7 +191,7 @@ def path_positions(
     interval_count = next(iter(paths.values())).shape[-1]
     positions = []
     for direction in (IMPORT, EXPORT):
-        weights, bounds = _directed_rows(limits, direction, interval_count)
+        weights, bounds = directed_rows(limits, direction, interval_count)
         inputs = {bus: path[direction] for bus, path in paths.items()}
         if not len(bounds):
             positions.append(np.full(interval_count, np.inf))
@@ -197,7 +230,7 @@ def _voltage_allowance(tree: Tree, drop: float) -> Floats:
     return np.asarray(np.minimum(LOSS_ALLOWANCE * (drop**2 + angle**2), 1.5 * drop))
 
 
-def _directed_rows(limits: Limits, direction: int, interval_count: int) -> tuple[Floats, Floats]:
+def directed_rows(limits: Limits, direction: int, interval_count: int) -> tuple[Floats, Floats]:
     """Return the limits that growing import or export can break, as weights and bounds.
 
     Losses lower voltages and add to import, so only the import rows need an allowance for them.

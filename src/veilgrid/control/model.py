@@ -80,7 +80,7 @@ class SiteModel:
     demand_p, demand_q : (group, interval)
         Net demand caused by one unit of each variable.
     uncontrolled : (group, interval)
-        What the devices do without any control.
+        The set-points without any control.
     rows : (interval, row, group); bounds : (interval, row)
         The coupling rows, as ``rows[t] @ x <= bounds[t]``.
     stateless
@@ -183,11 +183,13 @@ def site_model(site: Site, devices: Iterable[Device], base_mva: float) -> SiteMo
     stores, stateless = [], []
     for device in dict.fromkeys(span.device for span in spans):
         groups = [group for group, span in enumerate(spans) if span.device == device]
-        own = linked.where(np.isin(linked.row, linked.row[np.isin(linked.group, groups)]))
-        if not len(own.row):
+        device_entries = linked.where(
+            np.isin(linked.row, linked.row[np.isin(linked.group, groups)])
+        )
+        if not len(device_entries.row):
             stateless += [group for group in groups if demand_p[group].any()]
             continue
-        if not np.isin(own.group, groups).all():
+        if not np.isin(device_entries.group, groups).all():
             continue
         is_own = np.isin(coupling.group, groups)
         shares_rows = np.isin(coupling.row[~is_own], coupling.row[is_own]).any()
@@ -196,9 +198,9 @@ def site_model(site: Site, devices: Iterable[Device], base_mva: float) -> SiteMo
             continue  # Only the plan guarantees that it meets its deadline.
         if is_energy[groups].any():
             initial = getattr(by_name[device], "energy_initial_mwh", 0.0) / base_mva
-            store = _chain_store(site, own, last, demand_p, initial)
+            store = _chain_store(site, device_entries, last, demand_p, initial)
         else:
-            store = _window_store(site, own, demand_p)
+            store = _window_store(site, device_entries, demand_p)
         stores += [] if store is None else [replace(store, has_window=has_window)]
     rows, bounds = _coupling_rows(site, coupling, last)
     return SiteModel(
@@ -240,27 +242,27 @@ def _device_entries(site: Site, width: int) -> _Entries:
 
 
 def _chain_store(
-    site: Site, own: _Entries, last: Integers, demand: Floats, initial: float
+    site: Site, entries: _Entries, last: Integers, demand: Floats, initial: float
 ) -> Store | None:
     """Recognise one balance equation for each interval; return None for any other structure."""
-    count, rows = site.interval_count, np.unique(own.row)
-    groups = np.unique(own.group).tolist()
+    count, rows = site.interval_count, np.unique(entries.row)
+    groups = np.unique(entries.group).tolist()
     energies = [group for group in groups if site.spans[group].group == "energy"]
     charges = [group for group in groups if demand[group].max() > 0.0]
     discharges = [group for group in groups if demand[group].min() < 0.0]
-    lag = last[own.row] - own.interval
+    lag = last[entries.row] - entries.interval
     is_chain = (
         np.array_equal(last[rows], np.arange(count))
         and np.array_equal(site.row_lower[rows], site.row_upper[rows])
         and len(energies) == len(charges) == len(groups) - len(discharges) - 1 == 1
         and len(discharges) <= 1
-        and bool((lag <= (own.group == energies[0])).all())
+        and bool((lag <= (entries.group == energies[0])).all())
     )
     if not is_chain:
         return None
 
     def coefficients(group: int, delay: int = 0) -> Floats:
-        chosen = own.where((own.group == group) & (lag == delay))
+        chosen = entries.where((entries.group == group) & (lag == delay))
         return np.bincount(chosen.interval + delay, chosen.value, count).astype(np.float64)
 
     scale, span = coefficients(energies[0]), site.spans[energies[0]]
@@ -283,14 +285,18 @@ def _chain_store(
     )
 
 
-def _window_store(site: Site, own: _Entries, demand: Floats) -> Store | None:
+def _window_store(site: Site, entries: _Entries, demand: Floats) -> Store | None:
     """Recognise one row that bounds the energy of one consuming variable."""
-    row, group, count = int(own.row[0]), int(own.group[0]), site.interval_count
-    is_window = (own.row == row).all() and (own.group == group).all() and (own.value > 0.0).all()
+    row, group, count = int(entries.row[0]), int(entries.group[0]), site.interval_count
+    is_window = (
+        (entries.row == row).all()
+        and (entries.group == group).all()
+        and (entries.value > 0.0).all()
+    )
     if not is_window or demand[group].max() <= 0.0 or not np.isfinite(site.row_upper[row]):
         return None
     gain, lower = np.ones(count), np.zeros(count)
-    gain[own.interval], lower[-1] = own.value, site.row_lower[row]
+    gain[entries.interval], lower[-1] = entries.value, site.row_lower[row]
     return Store(
         device=site.spans[group].device,
         kind=site.spans[group].kind,
@@ -315,11 +321,11 @@ def _coupling_rows(site: Site, entries: _Entries, last: Integers) -> tuple[Float
     dense[position, entries.group] = entries.value
     limit = np.concatenate([site.row_upper[numbers], -site.row_lower[numbers]])
     interval, dense = np.tile(last[numbers], 2), np.concatenate([dense, -dense])
-    kept = np.flatnonzero(np.isfinite(limit))
-    kept = kept[np.argsort(interval[kept], kind="stable")]
-    interval = interval[kept]
-    rank = np.arange(len(kept)) - np.searchsorted(interval, interval)
+    finite = np.flatnonzero(np.isfinite(limit))
+    finite = finite[np.argsort(interval[finite], kind="stable")]
+    interval = interval[finite]
+    rank = np.arange(len(finite)) - np.searchsorted(interval, interval)
     depth = int(rank.max(initial=-1)) + 1
     rows, bounds = np.zeros((count, depth, groups)), np.zeros((count, depth))
-    rows[interval, rank], bounds[interval, rank] = dense[kept], limit[kept]
+    rows[interval, rank], bounds[interval, rank] = dense[finite], limit[finite]
     return rows, bounds

@@ -11,20 +11,23 @@ A site needs its own model, plan and error samples, the tariff, and one vector o
 """
 
 import math
-from dataclasses import dataclass, field
-from typing import Final
+from collections.abc import Mapping
+from dataclasses import dataclass, field, replace
+from typing import Final, NamedTuple
 
 import numpy as np
 
 from veilgrid.control.model import SiteModel, Store
-from veilgrid.grid.contract import Charges
+from veilgrid.grid.contract import Charges, charges_of
+from veilgrid.grid.day import Day
 from veilgrid.grid.network import Floats
+from veilgrid.scenario.scenario import Scenario
 
 LEVELS: Final = 21
 """Number of energy levels at which the value of a store is computed."""
 
 SHARE_HOURS: Final = 2.0
-"""A store's share of the community's deviation counts its energy for at most so many hours."""
+"""A store's share of the community's deviation counts its energy for at most this many hours."""
 
 HEAT_RESERVE: Final = 1.25
 """A store keeps enough energy for a demand that is this multiple of the forecast."""
@@ -42,7 +45,7 @@ class SiteTerms:
     buy, sell : (interval,)
         The tariff at the substation.
     import_price, export_price : (interval,)
-        What the site's contract adds for each unit that passes its meter.
+        The charges of the site's contract for each unit that passes its meter.
     lower, upper : (interval,), per-unit
         Limits on the site's net demand from its connection and its operating envelope.
     peak_price, peak_reached
@@ -76,10 +79,31 @@ class SiteTerms:
             peak_reached=charges.peak_reached_mw / base_mva,
         )
 
+    def within(self, lower: Floats, upper: Floats) -> "SiteTerms":
+        """Add limits on the net demand; those of the site's connection take precedence."""
+        lower, upper = (np.clip(limit, self.lower, self.upper) for limit in (lower, upper))
+        return replace(self, lower=lower, upper=upper)
+
     @property
     def surplus_price(self) -> Floats:
         """The value of surplus generation, which is curtailed rather than sold at a loss."""
         return np.asarray(np.minimum(np.maximum(self.sell, 0.0), self.buy))
+
+
+def site_terms(scenario: Scenario, day: Day) -> list[SiteTerms]:
+    """Return the prices and the connection limits of each bus."""
+    names = [str(site.name) for site in day.sites]
+    return [
+        SiteTerms.of(day.buy, day.sell, charges, day.horizon.hours, day.network.base_mva)
+        for charges in charges_of(scenario.contracts, names, scenario.buy, scenario.sell)
+    ]
+
+
+class EnergyCost(NamedTuple):
+    """The expected cost of a horizon, up to a constant, for some initial energies of a store."""
+
+    levels: Floats
+    costs: Floats
 
 
 @dataclass(frozen=True)
@@ -100,7 +124,7 @@ class StoreValue:
 
 @dataclass(frozen=True, kw_only=True)
 class Policy:
-    """Everything that a site needs between two plans.
+    """The control policy of a site between two plans.
 
     Attributes
     ----------
@@ -108,16 +132,19 @@ class Policy:
         The planned set-points.
     values
         One entry for each store of the site's model.
+    opening_costs
+        By device without a window, how the cost of the horizon depends on its initial energy.
     planned_peak : per-unit
         The import up to which the plan accepts the peak charge.
     is_damped
-        Whether batteries respond gradually to prices between ``sell`` and ``buy``. With short
+        If true, batteries respond gradually to prices between ``sell`` and ``buy``. With short
         intervals, an exact response would make similar batteries take turns at full power.
     """
 
     terms: SiteTerms
     plan: Floats = field(repr=False)
     values: tuple[StoreValue, ...] = field(repr=False)
+    opening_costs: Mapping[str, EnergyCost] = field(default_factory=dict, repr=False)
     planned_peak: float = math.inf
     is_damped: bool = False
 
@@ -133,7 +160,13 @@ def day_ahead_contribution(model: SiteModel, plan: Floats, errors: Floats, hours
 
 
 def make_policy(
-    model: SiteModel, plan: Floats, errors: Floats, sums: Floats, terms: SiteTerms, hours: float
+    model: SiteModel,
+    plan: Floats,
+    errors: Floats,
+    sums: Floats,
+    terms: SiteTerms,
+    hours: float,
+    final_costs: Mapping[str, EnergyCost] | None = None,
 ) -> Policy:
     """Value the energy in each store of a site.
 
@@ -152,20 +185,32 @@ def make_policy(
         Its prices and limits.
     hours
         Length of an interval.
+    final_costs
+        The ``opening_costs`` of the horizon that follows. Without them, energy that is left at the
+        end has no value.
     """
-    own = _net_samples(model, plan, errors)
+    net_samples = _net_samples(model, plan, errors)
     peak = max(terms.peak_reached, float(model.net_demand(plan)[0].max()))
     peak = peak if terms.peak_price > 0.0 else math.inf
-    values = []
+    values, opening_costs = [], {}
     for store in model.stores:
         capacity = _capacity(model, store, hours)
         share = np.divide(capacity, sums[-1], out=np.zeros_like(capacity), where=sums[-1] > 0.0)
         planned = plan[store.charge] - (0.0 if store.discharge is None else plan[store.discharge])
         balancing = planned - np.minimum(share, 1.0) * sums[:-1]
-        cost = _StageCost(model, store, terms, balancing, planned - own, peak)
-        values.append(_value_store(model, store, plan, cost))
+        cost = _StageCost(model, store, terms, balancing, planned - net_samples, peak)
+        final = None if store.has_window else (final_costs or {}).get(store.device)
+        value, opening = _value_store(model, store, plan, cost, final)
+        values.append(value)
+        if not store.has_window:
+            opening_costs[store.device] = opening
     return Policy(
-        terms=terms, plan=plan, values=tuple(values), planned_peak=peak, is_damped=hours < 0.25
+        terms=terms,
+        plan=plan,
+        values=tuple(values),
+        opening_costs=opening_costs,
+        planned_peak=peak,
+        is_damped=hours < 0.25,
     )
 
 
@@ -268,23 +313,28 @@ def _viable_levels(store: Store, lowest: Floats, highest: Floats) -> Floats:
     return np.asarray(floor[:, np.newaxis] + np.outer(ceiling - floor, np.linspace(0, 1, LEVELS)))
 
 
-def _value_store(model: SiteModel, store: Store, plan: Floats, cost: _StageCost) -> StoreValue:
-    """Run the backward recursion.
+def _value_store(
+    model: SiteModel, store: Store, plan: Floats, cost: _StageCost, final: EnergyCost | None
+) -> tuple[StoreValue, EnergyCost]:
+    """Run the backward recursion; also return the cost of the energy before the first interval.
 
     Stage cost and value are piecewise linear, so the best power either reaches one of the next
     energy levels or lies at a kink of the stage cost.
     """
     lowest, highest = _power_range(model, store, plan)
     levels = _viable_levels(store, lowest, highest)
-    future = np.zeros_like(levels)
+    # Row t of these two belongs to the start of interval t, and row t + 1 to its end.
+    starts, future = np.vstack([levels[:1], levels]), np.zeros((len(levels) + 1, LEVELS))
+    if final is not None:
+        future[-1] = np.interp(levels[-1], *final)
     samples, kink_count = cost.kinks.shape[1:]
     power = np.empty((LEVELS, samples, LEVELS + kink_count))
-    for t in range(len(levels) - 1, 0, -1):
+    for t in reversed(range(len(levels))):
         if lowest[t] == highest[t] == store.source[t] == 0.0:  # The device is absent.
-            future[t - 1] = np.interp(store.keep[t] * levels[t - 1], levels[t], future[t])
+            future[t] = np.interp(store.keep[t] * starts[t], levels[t], future[t + 1])
             continue
         charge_gain, discharge_gain = store.charge_gain[t], store.discharge_gain[t]
-        idle = (store.keep[t] * levels[t - 1] + store.source[t])[:, np.newaxis, np.newaxis]
+        idle = (store.keep[t] * starts[t] + store.source[t])[:, np.newaxis, np.newaxis]
         change = levels[t] - idle
         to_level = change / np.where(change > 0.0, charge_gain, discharge_gain)
         to_level = np.minimum(np.maximum(to_level, lowest[t]), highest[t])
@@ -294,9 +344,9 @@ def _value_store(model: SiteModel, store: Store, plan: Floats, cost: _StageCost)
         total = cost(t, power)
         for part, moves in ((total[:, :, :LEVELS], to_level), (total[:, :, LEVELS:], kinks)):
             after = idle + moves * np.where(moves > 0.0, charge_gain, discharge_gain)
-            part += np.interp(after, levels[t], future[t])
+            part += np.interp(after, levels[t], future[t + 1])
         expected = total.min(axis=2).sum(axis=1) / samples
-        future[t - 1] = expected - expected[0]
+        future[t] = expected - expected[0]
     width = np.diff(levels)
-    marginal = np.divide(-np.diff(future), width, out=np.zeros_like(width), where=width > 1e-14)
-    return StoreValue(levels, marginal)
+    marginal = np.divide(-np.diff(future[1:]), width, out=np.zeros_like(width), where=width > 1e-14)
+    return StoreValue(levels, marginal), EnergyCost(starts[0], future[0])

@@ -47,7 +47,7 @@ class SiteState(NamedTuple):
 
 @dataclass(frozen=True, kw_only=True)
 class Offer:
-    """What a site can do now. Only ``demands`` is sent, as secret shares.
+    """The present demand curve of a site. Only ``demands`` is sent, as secret shares.
 
     Attributes
     ----------
@@ -90,21 +90,21 @@ def make_offer(
     tie = _TIE * level
     high, low = buy + tie, min(max(sell, 0.0), buy) - tie
     steps = np.append(high + (low - high) * _FRACTIONS, min(sell - tie, low))
-    wanted = [steps + import_price, steps - export_price]
+    site_prices = [steps + import_price, steps - export_price]
     if terms.peak_price > 0.0:
-        wanted.append(wanted[0] + terms.peak_price)
-    prices = np.unique(np.concatenate([*wanted, level * _EMERGENCY_PRICES]))
+        site_prices.append(site_prices[0] + terms.peak_price)
+    prices = np.unique(np.concatenate([*site_prices, level * _EMERGENCY_PRICES]))
     setpoints = _merit_order(policy, measured, t, state, prices[::-1], tie, remaining)
     totals = measured.load_p[t] + measured.demand_p[:, t] @ setpoints
-    places = 2 * (len(prices) - 1 - np.searchsorted(prices, wanted))
-    importing, exporting = np.maximum(totals[places[0]], 0.0), np.minimum(totals[places[1]], 0.0)
+    columns = 2 * (len(prices) - 1 - np.searchsorted(prices, site_prices))
+    importing, exporting = np.maximum(totals[columns[0]], 0.0), np.minimum(totals[columns[1]], 0.0)
     if terms.peak_price > 0.0:
         paid = max(policy.planned_peak, state.peak)
-        importing = np.maximum(np.minimum(importing, paid), totals[places[2]])
+        importing = np.maximum(np.minimum(importing, paid), totals[columns[2]])
     at_steps = np.where(importing > -exporting, importing, exporting)
     # Between two steps, stores stop discharging before any starts to charge. A site with fees
     # passes through self-consumption instead.
-    between = 0.0 if import_price + export_price > 0.0 else totals[places[0, :-2] + 1]
+    between = 0.0 if import_price + export_price > 0.0 else totals[columns[0, :-2] + 1]
     demands = np.empty(SUM_COUNT)
     demands[::2], demands[-1] = at_steps[:-1], at_steps[-1]
     demands[1:-1:2] = np.minimum(np.maximum(between, at_steps[:-2]), at_steps[1:-1])
@@ -154,7 +154,7 @@ def follow(
     width = totals[above] - totals[above - 1]
     weight = min(max((demand - totals[above - 1]) / width, 0.0), 1.0) if width > 0.0 else 0.0
     setpoints = (1.0 - weight) * offer.setpoints[:, above - 1] + weight * offer.setpoints[:, above]
-    return _realisable(measured, t, state, setpoints, policy.terms, remaining)
+    return _round_to_feasible(measured, t, state, setpoints, policy.terms, remaining)
 
 
 def self_consume(
@@ -190,7 +190,7 @@ def self_consume(
         rows = np.vstack([demand, -demand, rows])
         bounds = np.concatenate([[terms.upper[t] - load, load - terms.lower[t]], bounds])
     _enforce_rows(measured, rows, bounds, setpoints[:, np.newaxis], lower, upper)
-    return _realisable(measured, t, state, setpoints, terms, remaining)
+    return _round_to_feasible(measured, t, state, setpoints, terms, remaining)
 
 
 def advance(
@@ -364,7 +364,7 @@ def _enforce_rows(
         _net_out(model, points)
 
 
-def _realisable(
+def _round_to_feasible(
     model: SiteModel,
     t: int,
     state: SiteState,
@@ -377,12 +377,14 @@ def _realisable(
     least = model.least[:, t]
 
     def violation(option: Floats) -> tuple[float, float]:
-        own = float((model.rows[t] @ option - model.bounds[t]).max(initial=0.0))
+        device_excess = float((model.rows[t] @ option - model.bounds[t]).max(initial=0.0))
         for store, energy in zip(model.stores, state.energy, strict=True):
             after = _next_energy(store, t, energy, option, remaining)
-            own += max(store.lower[t] - after, after - store.upper[t], 0.0)
+            device_excess += max(store.lower[t] - after, after - store.upper[t], 0.0)
         net = model.load_p[t] + model.demand_p[:, t] @ option
-        return round(own, 10), round(max(terms.lower[t] - net, net - terms.upper[t], 0.0), 10)
+        return round(device_excess, 10), round(
+            max(terms.lower[t] - net, net - terms.upper[t], 0.0), 10
+        )
 
     for group in np.flatnonzero((setpoints > 0.0) & (setpoints < least)):
         off, on = setpoints.copy(), setpoints.copy()

@@ -1,11 +1,11 @@
 """The community sums of real-time control as secure computations.
 
-Sites send fixed-point vectors as secret shares. The parties agree on which inputs count, check the
-minimum group size, and reveal only the result. A site can distort a result by lying about its own
-input, as it can by misreporting its meter.
+Sites send fixed-point vectors as secret shares. The parties agree on which inputs count, reject
+those that exceed their site's public bound, check the minimum group size, and reveal only the
+result. Within its bound, a site can distort a result by lying, as it can by misreporting its meter.
 """
 
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from functools import partial
 from typing import Any, Final, Literal
@@ -18,11 +18,12 @@ from veilgrid.grid.network import Floats, Integers
 from veilgrid.mpc import Engine, Mailbox, Program, Shares, Steps, concatenate
 from veilgrid.mpc.field.fields import PRIME_FIELD, encode_words
 from veilgrid.mpc.inputs.agreement import agree_on_submissions
+from veilgrid.mpc.inputs.range_proofs import not_negative
 from veilgrid.mpc.session.run_local import Committee, NamedProgram, secure_round
 from veilgrid.sealed.iteration.inputs import vector
 
 INPUT_SCALE: Final = 2**24
-"""Fixed-point units in one per-unit of power."""
+"""Fixed-point units in one unit of power: per-unit in a backtest, and MW in a deployment."""
 
 INPUT_BOUND: Final = 2**34
 WEIGHT_SCALE: Final = 2**12
@@ -41,6 +42,8 @@ class SumQuery:
         Shape of each site's input.
     weights : (row, client, 2); bounds : (row, interval)
         Fixed-point. Clients are in the order of the mailbox.
+    input_bounds
+        By client, the largest magnitude of an element, in fixed point. None skips the check.
     """
 
     kind: Literal["total", "deviation", "furthest"]
@@ -48,6 +51,7 @@ class SumQuery:
     min_group_size: int = MIN_GROUP_SIZE
     weights: Integers | None = None
     bounds: Integers | None = None
+    input_bounds: Mapping[str, int] | None = None
 
 
 class VectorMailbox(Mailbox):
@@ -68,7 +72,7 @@ def mailbox_of(query: SumQuery) -> Callable[..., Mailbox]:
 
 
 def encode_input(values: Floats) -> Integers:
-    """Convert a site's per-unit input to fixed point."""
+    """Convert a site's input to fixed point."""
     encoded = np.rint(np.ravel(values) * INPUT_SCALE)
     if not (np.abs(encoded) <= INPUT_BOUND).all():
         problem = f"a site's power exceeds {INPUT_BOUND // INPUT_SCALE} times this base"
@@ -77,28 +81,93 @@ def encode_input(values: Floats) -> Integers:
 
 
 def program_of(query: SumQuery, mailbox: Mailbox) -> Program:
-    """Return one party's program; ``values`` in its result is None if the group is too small."""
+    """Return one party's program.
+
+    Its result has the ``counted`` clients, those ``rejected`` as out of range, and the ``values``,
+    which are None if the group is too small.
+    """
 
     def program(mpc: Engine) -> Steps[dict[str, Any]]:
-        names = list(mailbox.clients)
-        chosen = yield from agree_on_submissions(mpc, mailbox, names, {})
-        counted = [name for name in names if name in chosen]
-        if len(counted) < query.min_group_size:
-            return {"count": len(counted), "values": None}
-        inputs = [vector(mpc, mailbox, name, INPUT_BOUND) for name in counted]
+        names, least = list(mailbox.clients), query.min_group_size
+        vectors, rejected = yield from accept_inputs(mpc, mailbox, query.input_bounds, least)
+        result = {"counted": list(vectors), "rejected": rejected}
+        if len(vectors) < least:
+            return result | {"values": None}
+        inputs = list(vectors.values())
         if query.weights is None:
             values = yield from mpc.open_elements(sum(inputs[1:], inputs[0]).data)
         else:
-            weights = query.weights[:, [names.index(name) for name in counted]]
-            sums = _weighted_sums(mpc, inputs, weights)
+            weights = query.weights[:, [names.index(name) for name in vectors]]
             if query.bounds is None:
-                squares = yield from mpc.inner(sums, sums, query.shape[-1])
-                values = yield from mpc.open_elements(squares.data)
+                values = yield from open_squares(mpc, inputs, weights, query.shape[-1])
             else:
-                values = yield from _furthest(mpc, sums, query.shape[1], query.bounds)
-        return {"count": len(counted), "values": [float(value) for value in values]}
+                values = yield from open_furthest(
+                    mpc, inputs, weights, query.shape[1], query.bounds
+                )
+        return result | {"values": [float(value) for value in values]}
 
     return program
+
+
+def accept_inputs(
+    mpc: Engine, mailbox: Mailbox, bounds: Mapping[str, int] | None, least: int
+) -> Steps[tuple[dict[str, Shares], list[str]]]:
+    """Return the inputs that count, and the clients whose input is out of range.
+
+    Ranges are not checked without ``bounds``, or if fewer than ``least`` inputs have arrived.
+    """
+    names = list(mailbox.clients)
+    chosen = yield from agree_on_submissions(mpc, mailbox, names, {})
+    vectors = {name: vector(mpc, mailbox, name, INPUT_BOUND) for name in names if name in chosen}
+    if bounds is None or len(vectors) < least:
+        return vectors, []
+    rejected = yield from _find_out_of_range(mpc, vectors, bounds)
+    return {name: shares for name, shares in vectors.items() if name not in rejected}, rejected
+
+
+def _find_out_of_range(
+    mpc: Engine, vectors: Mapping[str, Shares], bounds: Mapping[str, int]
+) -> Steps[list[str]]:
+    """Return the clients that have sent an element beyond their bound.
+
+    Only the outcome of each comparison is opened, which is known in advance for an honest client.
+    """
+    slacks = [
+        slack
+        for name, values in vectors.items()
+        for slack in (bounds[name] - values, values + bounds[name])
+    ]
+    is_within = yield from not_negative(mpc, concatenate(slacks), 2 * max(bounds.values()))
+    ends = np.cumsum([2 * len(values) for values in vectors.values()])
+    by_client = np.split(np.array(is_within), ends[:-1])
+    return [name for name, checks in zip(vectors, by_client, strict=True) if not checks.all()]
+
+
+def encode_weights(weights: Floats) -> tuple[Integers, Floats]:
+    """Return weights (row, site, 2) in fixed point, and the scale (row, 1) of their sums."""
+    largest = np.abs(weights).max(axis=(1, 2), initial=0.0)
+    factor = (WEIGHT_SCALE / np.where(largest > 0.0, largest, 1.0))[:, np.newaxis]
+    return np.rint(weights * factor[..., np.newaxis]).astype(np.int64), factor * INPUT_SCALE
+
+
+def encode_bounds(bounds: Floats, scale: Floats, site_count: int) -> Integers:
+    """Return bounds on weighted sums in fixed point.
+
+    They are rounded down to the resolution of an input, so that parties whose floating-point
+    results differ in the last bits almost always get the same integers.
+    """
+    limit = 2 * site_count * INPUT_BOUND
+    coarse = np.floor(np.clip(bounds * scale / WEIGHT_SCALE, -limit, limit))
+    return np.asarray(WEIGHT_SCALE * coarse.astype(np.int64))
+
+
+def open_squares(
+    mpc: Engine, inputs: list[Shares], weights: Integers, sample_count: int
+) -> Steps[list[int]]:
+    """Open the sum of squares of each weighted sum over each block of samples."""
+    sums = _weighted_sums(mpc, inputs, weights)
+    squares = yield from mpc.inner(sums, sums, sample_count)
+    return list((yield from mpc.open_elements(squares.data)))
 
 
 def _weighted_sums(mpc: Engine, inputs: list[Shares], weights: Integers) -> Shares:
@@ -108,7 +177,11 @@ def _weighted_sums(mpc: Engine, inputs: list[Shares], weights: Integers) -> Shar
     return mpc.wrap(np.concatenate(rows), INPUT_BOUND * WEIGHT_SCALE * len(halves))
 
 
-def _furthest(mpc: Engine, sums: Shares, knot_count: int, bounds: Integers) -> Steps[list[int]]:
+def open_furthest(
+    mpc: Engine, paths: list[Shares], weights: Integers, knot_count: int, bounds: Integers
+) -> Steps[list[int]]:
+    """Open the last step of the paths at which all weighted sums keep their bounds."""
+    sums = _weighted_sums(mpc, paths, weights)
     row_count, interval_count = bounds.shape
     index = np.arange(len(sums)).reshape(row_count, knot_count, interval_count)
 
@@ -145,7 +218,7 @@ class SecureAggregator:
 
     def deviation(self, inputs: Contributions, weights: Floats) -> Floats | None:
         """See :meth:`~veilgrid.control.sums.Aggregator.deviation`."""
-        encoded, scale = self._encode_weights(weights)
+        encoded, scale = encode_weights(weights[:, list(self.members)])
         values = self._run("deviation", inputs, encoded)
         if values is None:
             return None
@@ -153,18 +226,10 @@ class SecureAggregator:
 
     def furthest(self, inputs: Contributions, weights: Floats, bounds: Floats) -> Floats | None:
         """See :meth:`~veilgrid.control.sums.Aggregator.furthest`."""
-        encoded, scale = self._encode_weights(weights)
-        limit = 2 * len(self.members) * INPUT_BOUND * WEIGHT_SCALE
-        fixed = np.floor(np.clip(bounds * scale, -limit, limit)).astype(np.int64)
+        encoded, scale = encode_weights(weights[:, list(self.members)])
+        fixed = encode_bounds(bounds, scale, len(self.members))
         values = self._run("furthest", inputs, encoded, fixed)
         return None if values is None else values / PATH_STEPS
-
-    def _encode_weights(self, weights: Floats) -> tuple[Integers, Floats]:
-        """Return fixed-point weights, and the scale (row, 1) of the sums that they give."""
-        own = weights[:, list(self.members)]
-        largest = np.abs(own).max(axis=(1, 2), initial=0.0)
-        factor = (WEIGHT_SCALE / np.where(largest > 0.0, largest, 1.0))[:, np.newaxis]
-        return np.rint(own * factor[..., np.newaxis]).astype(np.int64), factor * INPUT_SCALE
 
     def _run(
         self,

@@ -40,7 +40,7 @@ HOURS_MAX: Final = 168
 
 @dataclass(frozen=True, kw_only=True)
 class DayForecast:
-    """The forecast from the start of a day, and what a user should know about it."""
+    """The forecast from the start of a day, with its warnings."""
 
     day: date
     outlook: Outlook = field(repr=False)
@@ -106,18 +106,18 @@ def forecast_day(
         history.scenario, start, stop, (first - history.first_day).days, warnings
     )
 
-    def padded(series: Mapping[SeriesKey, Floats]) -> dict[SeriesKey, Floats]:
+    def pad(series: Mapping[SeriesKey, Floats]) -> dict[SeriesKey, Floats]:
         missing = np.full(max(stop - known, 0), np.nan)
         return {key: np.append(values, missing) for key, values in series.items()}
 
-    readings = padded(measured_series(history.scenario))
+    readings = pad(measured_series(history.scenario))
     recorded = with_series(extend(history.scenario, stop), readings)
     outlook = forecast_scenario(
         recorded,
         start,
         stop,
         horizon=planned,
-        external=padded(history.external),
+        external=pad(history.external),
         prices_until=known,
     )
     if stop > known:

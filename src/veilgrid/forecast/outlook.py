@@ -77,10 +77,10 @@ def with_series(scenario: Scenario, series: Mapping[SeriesKey, Floats]) -> Scena
     active, reactive = (np.array([series[table, name] for name in names]) for table in LOAD_SERIES)
     devices: list[Any] = list(scenario.devices)
     for index, device in enumerate(devices):
-        own = {
+        changes = {
             table: series[table, device.name] for table in DEVICE_SERIES if hasattr(device, table)
         }
-        devices[index] = replace(device, **own) if own else device
+        devices[index] = replace(device, **changes) if changes else device
     return replace(scenario, load_p_mw=active, load_q_mvar=reactive, devices=tuple(devices))
 
 
@@ -128,7 +128,7 @@ def forecast_scenario(
         since = max(min(start, prices_until) - HISTORY_DAYS * per_day, 0)
         clock = Calendar.of(recorded.horizon, since, stop)
 
-        def estimated(source: Any, target: Any) -> Any:
+        def estimate(source: Any, target: Any) -> Any:
             prices = {
                 name: estimate_prices(known[since:prices_until], clock)[start - since :]
                 for name in _PRICES
@@ -136,8 +136,8 @@ def forecast_scenario(
             }
             return replace(target, **prices)
 
-        contracts = tuple(map(estimated, recorded.contracts, scenario.contracts))
-        scenario = replace(estimated(recorded, scenario), contracts=contracts)
+        contracts = tuple(map(estimate, recorded.contracts, scenario.contracts))
+        scenario = replace(estimate(recorded, scenario), contracts=contracts)
     names, base = [str(bus.name) for bus in recorded.network.buses], recorded.network.base_mva
     active, reactive = (
         np.array([series[table, name].errors for name in names]) for table in LOAD_SERIES

@@ -16,7 +16,7 @@ from veilgrid.grid.network import Integers
 from veilgrid.scenario.scenario import Scenario
 
 LOOK_AHEAD_HOURS: Final = 12
-"""How far a plan extends beyond the end of its day."""
+"""A plan extends this many hours beyond the end of its day."""
 
 SESSION_MARK: Final = "\x1f"
 """Separates the name of a device from the number of its session."""

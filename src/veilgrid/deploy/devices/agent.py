@@ -1,4 +1,4 @@
-"""A site's agent: the plan that holds at present, and what devices report, by whichever way."""
+"""The device agent: the present schedules and the devices' reports, for both MQTT and HTTP."""
 
 import json
 import threading
@@ -9,40 +9,45 @@ from pathlib import Path
 from typing import Protocol
 
 import numpy as np
-import pandas as pd
 
 from veilgrid.deploy.day_files import plan_files
-from veilgrid.deploy.devices.mqtt_topics import LiveSetpoint, Schedule, schedules, taken
-from veilgrid.deploy.devices.site_signals import SiteSignals, Slot, site_signals
+from veilgrid.deploy.devices.mqtt_topics import LiveSetpoint, Schedule, apply_report, make_schedules
+from veilgrid.deploy.devices.site_signals import (
+    SiteSignals,
+    Slot,
+    envelope_path,
+    read_envelopes,
+    site_signals,
+)
 from veilgrid.deploy.settings import Settings
 from veilgrid.deploy.telemetry import read_reports, write_reports
 from veilgrid.scenario.folders import open_scenario
 
 Plans = Callable[[datetime], Sequence[Schedule]]
-"""Return the schedules that hold at a moment, or next."""
+"""Returns the schedules that apply at a moment, or else the next ones."""
 
 
 class LiveControl(Protocol):
-    """A real-time controller, as the agent sees it."""
+    """The agent's interface to a real-time controller."""
 
     def setpoints(self) -> dict[str, LiveSetpoint]:
         """Return the valid live set-points by device."""
         ...
 
     def take_reading(self, label: str, payload: bytes) -> str:
-        """Take a site's meter reading; return why it is rejected, or nothing."""
+        """Take a site's meter reading; return why it is rejected, or an empty text."""
         ...
 
 
 class DeviceAgent:
-    """What the links to devices share; any thread may call it.
+    """The state that the MQTT link and the HTTP server share. Any thread may call it.
 
     Parameters
     ----------
     reports
-        Folder in which reports are kept.
-    tell
-        Gets a line for people about each report.
+        The folder in which reports are stored.
+    log
+        Receives a log line about each report.
     signals
         Returns the prices and envelope of each site.
     control
@@ -53,20 +58,24 @@ class DeviceAgent:
         self,
         plans: Plans,
         reports: Path,
-        tell: Callable[[str], None],
+        log: Callable[[str], None],
         signals: Callable[[], Sequence[SiteSignals]] = tuple,
         control: LiveControl | None = None,
     ) -> None:
         self._signals, self.control = signals, control
-        self._plans, self._folder, self.tell = plans, reports, tell
+        self._plans, self._folder, self.log = plans, reports, log
         self._reports, self._lock = read_reports(reports), threading.RLock()
 
     def schedules(self) -> Sequence[Schedule]:
-        """Return what devices do at present."""
+        """Return the present schedules, with their live set-points."""
         with self._lock:
             planned = self._plans(datetime.now(UTC))
         live = self.control.setpoints() if self.control else {}
-        return [replace(one, live=live.get(one.device)) for one in planned] if live else planned
+        return (
+            [replace(schedule, live=live.get(schedule.device)) for schedule in planned]
+            if live
+            else planned
+        )
 
     def signals(self) -> Sequence[SiteSignals]:
         """Return the prices and envelope of each site."""
@@ -74,22 +83,23 @@ class DeviceAgent:
             return self._signals()
 
     def take(self, path: str, payload: bytes) -> tuple[str, str]:
-        """Keep a report to ``/DEVICE/…/set``; return the device, and why it does not count."""
+        """Store a report to ``/DEVICE/…/set``; return the device, and why it is rejected if so."""
         with self._lock:
-            known = self.schedules(), "", datetime.now(UTC), self._reports
-            self._reports, label, problem = taken(path, payload, *known)
+            self._reports, label, problem = apply_report(
+                path, payload, self.schedules(), "", datetime.now(UTC), self._reports
+            )
             if not problem:
                 write_reports(self._folder, self._reports)
-        self.tell(f"{label}: report {problem or 'taken'}")
+        self.log(f"{label}: report {problem or 'taken'}")
         return label, problem
 
 
 class AgreedPlans:
-    """The plans that a process of sites agrees on day after day, as :data:`Plans`."""
+    """The stored daily plans of a site process, as :data:`Plans`."""
 
     def __init__(self, settings: Settings, sites: Sequence[str]) -> None:
         self._settings, self._sites = settings, sites
-        self._cache: dict[tuple[Path, int], tuple[list[Schedule], list[SiteSignals]]] = {}
+        self._cache: dict[tuple[Path, int, int], tuple[list[Schedule], list[SiteSignals]]] = {}
 
     def __call__(self, now: datetime) -> Sequence[Schedule]:
         """Return the newest plan that has begun, or else the first that will."""
@@ -112,23 +122,22 @@ class AgreedPlans:
     def _recent(self) -> list[tuple[list[Schedule], list[SiteSignals]]]:
         cache = {}
         for plan, data in list(plan_files(self._settings).values())[-3:]:
-            key = plan, plan.stat().st_mtime_ns
+            envelopes = envelope_path(self._settings.state_folder, plan.stem)
+            size = envelopes.stat().st_size if envelopes.exists() else 0
+            key = plan, plan.stat().st_mtime_ns, size
             cache[key] = self._cache.get(key) or self._read(plan, data)
         self._cache = cache
         return list(cache.values())
 
     def _read(self, plan: Path, data: Path) -> tuple[list[Schedule], list[SiteSignals]]:
         scenario, sites = open_scenario(data), json.loads(plan.read_bytes())
-        tables = [
-            pd.DataFrame({"energy_mwh": float("nan"), **device})
-            for site in sites
-            for device in site["devices"]
-        ]
-        signals = []
+        series = {device["device"]: device for site in sites for device in site["devices"]}
+        signals, envelopes = [], read_envelopes(self._settings.state_folder, plan.stem) or {}
         for site in sites:
             if not self._sites or site["site"] in self._sites:
                 load_mw = np.asarray(site["kept"]["load_p"]) * scenario.network.base_mva
                 demand_mw = load_mw - sum(np.asarray(device["p_mw"]) for device in site["devices"])
                 price = np.asarray(site["price"]) if "price" in site else None
-                signals.append(site_signals(scenario, site["site"], demand_mw, price))
-        return schedules(scenario, pd.concat(tables), self._sites) if tables else [], signals
+                envelope_kw = envelopes.get(site["site"])
+                signals.append(site_signals(scenario, site["site"], demand_mw, price, envelope_kw))
+        return make_schedules(scenario, series, self._sites), signals

@@ -5,7 +5,12 @@ from datetime import UTC, datetime
 from typing import Final
 
 from veilgrid.deploy.devices.agent import DeviceAgent
-from veilgrid.deploy.devices.mqtt_topics import instruction, planned_day, setpoints, with_aliases
+from veilgrid.deploy.devices.mqtt_topics import (
+    instruction_message,
+    schedule_message,
+    setpoint_messages,
+    with_aliases,
+)
 from veilgrid.deploy.devices.site_signals import SIGNALS, signal_payloads
 from veilgrid.deploy.node.health import PlainHandler
 from veilgrid.errors import SetupError
@@ -15,50 +20,58 @@ _REPORTS: Final = ("energy/set", "forecast/set")
 
 
 def device_handler(agent: DeviceAgent, token: str) -> type[PlainHandler]:
-    """Return what answers those who show the token."""
+    """Return a request handler that serves the clients that present the token."""
 
     class Handler(PlainHandler):
         def do_GET(self) -> None:  # noqa: N802 - as http.server calls it
-            self._say(*(self._refusal() or _published(agent, self.path)))
+            self._reply(*(self._check_token() or _get_topic(agent, self.path)))
 
         def do_POST(self) -> None:  # noqa: N802 - as http.server calls it
             length = self.headers.get("Content-Length", "")
             if not length.isdecimal() or len(length) > 9 or int(length) > _BODY_MAX:
-                self._say(413, f"a report says its length, at most {_BODY_MAX} bytes")
+                self._reply(413, f"a report needs a Content-Length of at most {_BODY_MAX} bytes")
                 return
             body = self.rfile.read(int(length))
             if len(body) < int(length):
-                self._say(400, "the report is shorter than its Content-Length")
+                self._reply(400, "the report is shorter than its Content-Length")
                 return
-            self._say(*(self._refusal() or _reported(agent, self.path, body)))
+            self._reply(*(self._check_token() or _post_report(agent, self.path, body)))
 
-        def _refusal(self) -> tuple[int, str] | None:
-            shown = self.headers.get("Authorization", "")
-            if hmac.compare_digest(shown.encode(), f"Bearer {token}".encode()):
+        def _check_token(self) -> tuple[int, str] | None:
+            presented = self.headers.get("Authorization", "")
+            if hmac.compare_digest(presented.encode(), f"Bearer {token}".encode()):
                 return None
-            return 401, "the token is wrong" if shown else "send Authorization: Bearer TOKEN"
+            return 401, "the token is wrong" if presented else "send Authorization: Bearer TOKEN"
 
-        def _say(self, code: int, text: str) -> None:
+        def _reply(self, code: int, text: str) -> None:
             kind = "application/json" if text[:1] in "{[" else "text/plain; charset=utf-8"
             self.answer(code, kind, f"{text}\n".encode())
 
     return Handler
 
 
-def _published(agent: DeviceAgent, path: str) -> tuple[int, str]:
+def _get_topic(agent: DeviceAgent, path: str) -> tuple[int, str]:
     devices, now = agent.schedules(), datetime.now(UTC)
     for site in agent.signals():
         name = path.removeprefix(f"/sites/{site.label}/")
         if name in SIGNALS:
             payload = signal_payloads(site, now).get(name)
             return (503, "no plan holds at present") if payload is None else (200, payload)
-    for one in [one for one in with_aliases(devices) if path.startswith(f"/{one.label}/")]:
-        found = dict([planned_day(one, ""), instruction(one, now, ""), *setpoints(one, now, "")])
-        if path in found:
-            return 200, found[path]
-        if one.interval(now) is None:
+    for schedule in [
+        schedule for schedule in with_aliases(devices) if path.startswith(f"/{schedule.label}/")
+    ]:
+        payloads = dict(
+            [
+                schedule_message(schedule, ""),
+                instruction_message(schedule, now, ""),
+                *setpoint_messages(schedule, now, ""),
+            ]
+        )
+        if path in payloads:
+            return 200, payloads[path]
+        if schedule.interval(now) is None:
             return 503, "no plan holds at present"
-    labels = ", ".join(one.label for one in devices) or "none is planned yet"
+    labels = ", ".join(schedule.label for schedule in devices) or "none is planned yet"
     sites = ", ".join(site.label for site in agent.signals())
     return 404, (
         f"/DEVICE/power, /DEVICE/setpoint, /DEVICE/energy or /DEVICE/schedule; devices: {labels}. "
@@ -66,12 +79,12 @@ def _published(agent: DeviceAgent, path: str) -> tuple[int, str]:
     )
 
 
-def _reported(agent: DeviceAgent, path: str, body: bytes) -> tuple[int, str]:
+def _post_report(agent: DeviceAgent, path: str, body: bytes) -> tuple[int, str]:
     if path.split("/", 2)[-1] not in _REPORTS:
         return 404, "reports go to /DEVICE/energy/set and /DEVICE/forecast/set"
     try:
         _, problem = agent.take(path, body)
     except SetupError as error:
-        agent.tell(str(error))
-        return 503, "the report cannot be kept"
+        agent.log(str(error))
+        return 503, "the report cannot be stored"
     return (422, problem) if problem else (200, "yes")

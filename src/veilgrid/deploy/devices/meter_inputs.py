@@ -21,7 +21,7 @@ from veilgrid.errors import Finding, InputError, SetupError, TransportError
 from veilgrid.source.messages import RoundOffer
 
 _STALE: Final = 2
-"""Intervals after which what has not changed is no longer sent."""
+"""A reading that is older than this many intervals is no longer sent."""
 _TIMEOUT_S: Final = 5.0
 _FIRST_S: Final = 2.0
 _LENGTH_MAX: Final = 1 << 20
@@ -31,14 +31,14 @@ _PREFIXES: Final = {"m": 1e-3, "": 1.0, "k": 1e3, "M": 1e6, "G": 1e9}
 
 @dataclass(frozen=True, slots=True)
 class MeterValue:
-    """What was read.
+    """A reading of a meter, or the reason why there is none.
 
     Attributes
     ----------
     where
-        For people.
+        The source, for messages.
     problem
-        Why there is no value, or empty.
+        The reason why there is no value; otherwise empty.
     age_s
         Seconds since the value was measured.
     unit
@@ -53,72 +53,72 @@ class MeterValue:
 
 
 class Followed:
-    """One reading an interval, whichever question asks for it first.
+    """A meter that is read once in each interval, however many queries use it.
 
     Parameters
     ----------
     read
-        Looks where the readings are.
+        Reads the meter.
     """
 
     def __init__(self, read: Callable[[], MeterValue]) -> None:
         self._read, self._lock = read, threading.Lock()
-        self._time_s, self._found = -1, MeterValue("")
+        self._time_s, self._reading = -1, MeterValue("")
 
     def __call__(self, offer: RoundOffer) -> float | None:
         """Return the reading for a round."""
         return self.at(offer.opening.time_s, max(offer.every_s, offer.hold_s // _STALE))
 
     def differs(self, sent: object) -> bool:
-        """Return whether the meter says something else by now."""
+        """Return whether the meter's present reading differs from the one that was sent."""
         return self._read().value != sent
 
     def at(self, time_s: int, every_s: int) -> float | None:
-        """Return the reading of the interval that ended then; None, and say why, if there is none.
+        """Return the reading of the interval that ends at a time, or print why there is none.
 
-        A meter that has stopped would count for ever with its last reading, so what has not
-        changed for two intervals of ``every_s`` is none.
+        A meter that has stopped must not count for ever, so a reading that is older than two
+        intervals of ``every_s`` is dropped.
         """
         with self._lock:
             if time_s != self._time_s:
-                self._time_s, self._found = time_s, self._read()
-            found = self._found
-        problem = found.problem
-        if not problem and found.age_s > _STALE * every_s:
-            problem = f"has not changed for {found.age_s:.0f} s"
+                self._time_s, self._reading = time_s, self._read()
+            reading = self._reading
+        problem = reading.problem
+        if not problem and reading.age_s > _STALE * every_s:
+            problem = f"has not changed for {reading.age_s:.0f} s"
         if not problem:
-            return found.value
-        click.echo(f"{found.where} {problem}; nothing is sent", err=True)
+            return reading.value
+        click.echo(f"{reading.where} {problem}; nothing is sent", err=True)
         return None
 
 
 def number_in(text: str, pick: str | None) -> tuple[float, str]:
-    """Return the number in a text; the second result says what is wrong, empty if nothing is.
+    """Return the number in a text, and a problem that is empty if there is one number.
 
     Parameters
     ----------
     text
         A number, a row of cells of which the last counts, or JSON.
     pick
-        Of JSON: names and places on the way to the number, with dots between.
+        The path to the number in JSON: keys and indices, separated by dots.
     """
-    found: Any = text
+    content: Any = text
     if pick is not None:
         try:
-            found = json.loads(text)
+            content = json.loads(text)
         except (ValueError, RecursionError):
-            return math.nan, "is no JSON"
+            return math.nan, "is not JSON"
         rest = pick
         while rest:
-            found, rest = _step(found, rest)
-            if found is None:
+            content, rest = _descend(content, rest)
+            if content is None:
                 return math.nan, f"has no {pick}"
     else:
-        found, problem = _last_cell(text.strip())
+        content, problem = _last_cell(text.strip())
         if problem:
             return math.nan, problem
     try:
-        value = math.nan if isinstance(found, bool) else float(found)
+        value = math.nan if isinstance(content, bool) else float(content)
     except (TypeError, ValueError):
         value = math.nan
     if math.isfinite(value):
@@ -145,14 +145,14 @@ def _last_cell(row: str) -> tuple[str, str]:
 def added(
     reads: Sequence[Callable[[], MeterValue]], unit: str | None = None
 ) -> Callable[[], MeterValue]:
-    """Follow the sum of several meters; there is none while one of them has no reading.
+    """Return a reader for the sum of several meters, which fails while any of them fails.
 
     Readings that declare a unit are converted to ``unit``. Without it, they must all declare the
     same one.
     """
 
     def read() -> MeterValue:
-        readings = [_converted(meter(), unit) for meter in reads]
+        readings = [_convert_unit(meter(), unit) for meter in reads]
         worst = max(readings, key=lambda reading: (bool(reading.problem), reading.age_s))
         units = sorted({reading.unit for reading in readings} - {""})
         if len(units) > 1 and not worst.problem:
@@ -163,7 +163,7 @@ def added(
     return read
 
 
-def _converted(reading: MeterValue, unit: str | None) -> MeterValue:
+def _convert_unit(reading: MeterValue, unit: str | None) -> MeterValue:
     if reading.problem or not unit or reading.unit in ("", unit):
         return reading
     source, target = _UNIT.fullmatch(reading.unit), _UNIT.fullmatch(unit)
@@ -174,19 +174,19 @@ def _converted(reading: MeterValue, unit: str | None) -> MeterValue:
     return replace(reading, value=value, unit=unit)
 
 
-def _step(found: Any, path: str) -> tuple[Any, str]:
-    """Return what the longest name at the start of a path leads to, and the rest of the path."""
+def _descend(content: Any, path: str) -> tuple[Any, str]:
+    """Return the value under the longest key that starts a path, and the rest of the path."""
     names = path.split(".")
     for count in range(len(names), 0, -1):
         name, rest = ".".join(names[:count]), ".".join(names[count:])
-        if isinstance(found, dict) and name in found:
-            return found[name], rest
-        if isinstance(found, list) and name.isdecimal() and int(name) < len(found):
-            return found[int(name)], rest
+        if isinstance(content, dict) and name in content:
+            return content[name], rest
+        if isinstance(content, list) and name.isdecimal() and int(name) < len(content):
+            return content[int(name)], rest
     return None, ""
 
 
-def _read(where: str, text: str, pick: str | None, age_s: float = 0.0) -> MeterValue:
+def _parse(where: str, text: str, pick: str | None, age_s: float = 0.0) -> MeterValue:
     value, problem = number_in(text, pick)
     measured_s, unit = _state_metadata(text, pick)
     if measured_s is not None:
@@ -213,7 +213,7 @@ def _state_metadata(text: str, pick: str | None) -> tuple[float | None, str]:
 
 
 def in_file(path: Path, pick: str | None) -> Callable[[], MeterValue]:
-    """Follow a file that grows, or is written anew: its last line counts."""
+    """Return a reader for the last line of a file that grows or is rewritten."""
 
     def read() -> MeterValue:
         try:
@@ -222,23 +222,23 @@ def in_file(path: Path, pick: str | None) -> Callable[[], MeterValue]:
         except OSError as error:
             return MeterValue(str(path), problem=f"cannot be read ({type(error).__name__})")
         text = next((line for line in reversed(lines) if line.strip()), "")
-        return _read(str(path), text, pick, age_s)
+        return _parse(str(path), text, pick, age_s)
 
     return read
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Access:
-    """What an address wants to see.
+    """The credentials for a URL.
 
     Attributes
     ----------
     user, password_file
-        Of HTTP's basic authentication.
+        The credentials for HTTP basic authentication.
     token_file
-        With a bearer token in its first line.
+        A file with a bearer token in its first line.
     authority
-        Who signs its certificate; None: those that the system trusts.
+        The server's CA certificate; with None, the system's trust store is used.
     """
 
     user: str | None = None
@@ -247,7 +247,7 @@ class Access:
     authority: Path | None = None
 
     def header(self) -> str:
-        """Return what stands under ``Authorization``; empty for nothing."""
+        """Return the value of the ``Authorization`` header; empty without credentials."""
         if self.token_file is not None:
             return f"Bearer {first_line(self.token_file)}"
         if self.user is None:
@@ -257,7 +257,7 @@ class Access:
 
 
 def on_web(address: str, pick: str | None, access: Access) -> Callable[[], MeterValue]:
-    """Ask an address for the reading whenever one is sent."""
+    """Return a reader that requests a URL for each reading."""
     headers = {"Accept": "application/json, text/plain"}
     if header := access.header():
         headers["Authorization"] = header
@@ -268,13 +268,13 @@ def on_web(address: str, pick: str | None, access: Access) -> Callable[[], Meter
             body = fetch(address, context, headers=headers, timeout_s=_TIMEOUT_S)
         except TransportError as error:
             return MeterValue(address, problem=str(error))
-        return _read(address, body.decode("utf-8", "replace").strip(), pick)
+        return _parse(address, body.decode("utf-8", "replace").strip(), pick)
 
     return read
 
 
 class OnTopic:
-    """Follow an MQTT topic: its last message counts. The broker is dialled until it answers.
+    """A reader for the last message of an MQTT topic. It reconnects until the broker answers.
 
     A retained message may be of any age, so it counts only if it carries its own time.
     """
@@ -282,7 +282,7 @@ class OnTopic:
     def __init__(self, broker: Broker, topic: str, pick: str | None) -> None:
         self._topic, self._pick, self._where = topic, pick, f"{topic} at {broker.address}"
         self._last: tuple[float, str] | None = None
-        self._heard = threading.Event()
+        self._has_message = threading.Event()
         self._silence, self._failure = "is silent", "cannot be reached"
         self._client = client_of(broker)
         self._client.on_connect = self._on_connect
@@ -293,7 +293,7 @@ class OnTopic:
 
     def _on_connect(self, client: Any, _data: Any, _flags: Any, reason: Any, _more: Any) -> None:
         if reason.is_failure:
-            click.echo(f"{self._where}: the broker refuses: {reason}", err=True)
+            click.echo(f"{self._where}: the broker rejects the connection: {reason}", err=True)
         else:
             client.subscribe(self._topic, 1)
 
@@ -306,19 +306,19 @@ class OnTopic:
             self._silence = "has only a retained message of unknown age"
             return
         self._last = time.monotonic(), text
-        self._heard.set()
+        self._has_message.set()
 
     def __call__(self) -> MeterValue:
         """Return the number in the last message."""
-        self._heard.wait(_FIRST_S)
+        self._has_message.wait(_FIRST_S)
         if self._last is None:
-            is_there = self._client.is_connected()
-            return MeterValue(self._where, problem=self._silence if is_there else self._failure)
-        heard_s, text = self._last
-        return _read(self._where, text, self._pick, time.monotonic() - heard_s)
+            is_connected = self._client.is_connected()
+            return MeterValue(self._where, problem=self._silence if is_connected else self._failure)
+        received_s, text = self._last
+        return _parse(self._where, text, self._pick, time.monotonic() - received_s)
 
     def close(self) -> None:
-        """Leave the broker."""
+        """Disconnect from the broker."""
         self._client.disconnect()
         self._client.loop_stop()
 
@@ -326,9 +326,9 @@ class OnTopic:
 def first_line(path: Path) -> str:
     """Return the password or token that a file holds."""
     try:
-        word = path.read_text("utf-8").partition("\n")[0].strip()
+        secret = path.read_text("utf-8").partition("\n")[0].strip()
     except OSError as error:
         raise SetupError(f"{path} cannot be read ({error.strerror})") from None
-    if not word:
+    if not secret:
         raise InputError([Finding(str(path), "its first line is empty")])
-    return word
+    return secret

@@ -9,20 +9,21 @@ import hashlib
 import math
 import time
 from collections import deque
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Collection, Iterable, Sequence
 from datetime import UTC, datetime
 from typing import Any, Final
 
 from veilgrid.deploy.devices.agent import DeviceAgent
 from veilgrid.deploy.devices.mqtt_topics import (
+    LiveSetpoint,
     Message,
     Schedule,
-    announced,
-    instruction,
-    planned_day,
-    setpoints,
+    discovery_messages,
+    instruction_message,
+    schedule_message,
+    setpoint_messages,
     with_aliases,
-    withdrawn,
+    withdrawal_messages,
 )
 from veilgrid.deploy.devices.site_signals import SIGNALS, signal_payloads
 from veilgrid.deploy.http_client import connection_problem
@@ -32,6 +33,8 @@ from veilgrid.errors import TransportError
 WAIT_S: Final = 15.0
 """Timeout for the broker's answers."""
 _POLL_S: Final = 0.1
+_REFRESH_S: Final = 1.0
+"""Plans are read this often. Live set-points are compared at every poll."""
 _RETRY_S: Final = 1.0
 _UNSUPPORTED_VERSION: Final = 132
 
@@ -58,7 +61,7 @@ class _Connection:
             self.is_v5 = False
             reason = self._connect()
         if reason.is_failure:
-            raise TransportError(f"the broker at {broker.address} refuses: {reason}")
+            raise TransportError(f"the broker at {broker.address} rejects the connection: {reason}")
 
     def _connect(self) -> Any:
         where, reasons = self._broker.address, list[Any]()
@@ -132,10 +135,21 @@ class DeviceLink:
     ----------
     name
         Identifies this agent among others on the same broker.
+    report
+        Receives each new problem with the connection, and an empty text when it has ended.
     """
 
-    def __init__(self, broker: Broker, agent: DeviceAgent, name: str = "") -> None:
+    def __init__(
+        self,
+        broker: Broker,
+        agent: DeviceAgent,
+        name: str = "",
+        report: Callable[[str], object] | None = None,
+    ) -> None:
         self._broker, self._agent = broker, agent
+        self._report = report or (lambda problem: problem and agent.log(problem))
+        self._problem = ""
+        self._sites: Collection[str] = ()
         devices = ",".join(sorted(schedule.device for schedule in agent.schedules()))
         name = name or hashlib.sha256(devices.encode()).hexdigest()[:8]
         self._status = f"{broker.prefix}/agents/{name}/status"
@@ -155,16 +169,15 @@ class DeviceLink:
         TransportError
             At the start, the broker cannot be reached or denies a connection or a topic.
         """
-        last_problem = ""
         while True:
             try:
                 self._run_connected(until, withdraws=withdraws)
             except TransportError as error:
                 if not self._has_served:
                     raise
-                if str(error) != last_problem:
-                    last_problem = str(error)
-                    self._agent.tell(f"{error}; trying again")
+                if str(error) != self._problem:
+                    self._problem = str(error)
+                    self._report(f"{error}; trying again")
                 time.sleep(_RETRY_S)
             if until():
                 return
@@ -182,7 +195,7 @@ class DeviceLink:
             now = datetime.now(UTC)
             for schedule in self._known.values():
                 if withdraws or schedule.interval(now) is None:
-                    link.publish(withdrawn(schedule, self._broker.prefix))
+                    link.publish(withdrawal_messages(schedule, self._broker.prefix))
             link.close()
 
     def _serve(self, link: _Connection, shared: _Connection, until: Callable[[], bool]) -> None:
@@ -191,23 +204,25 @@ class DeviceLink:
             link.subscribe(topic)
         if self._agent.control is not None:
             link.subscribe(f"{prefix}/sites/+/meter/set")
-        published, published_live = None, None
+        published, published_live, refreshed_s = None, dict[str, LiveSetpoint](), -math.inf
         while published is None or not until():
-            now, devices = datetime.now(UTC), self._agent.schedules()
-            live = [schedule.live for schedule in devices]
-            sites = {site.label: signal_payloads(site, now) for site in self._agent.signals()}
-            present = devices, [schedule.interval(now) for schedule in devices], sites
-            if present != published:
-                self._publish_devices(link, devices, now)
-                self._publish_sites(link, now)
-                link.publish(
-                    Message(name, "online") for name in (self._status, self._shared_status)
-                )
-                self._confirm(link, len(devices), is_first=published is None)
-                published = present
-            elif live != published_live:
-                self._publish_setpoints(link, with_aliases(devices), now)
-            published_live = live
+            now = datetime.now(UTC)
+            live = self._agent.control.setpoints() if self._agent.control else {}
+            if abs(now.timestamp() - refreshed_s) >= _REFRESH_S:
+                refreshed_s, devices = now.timestamp(), self._agent.schedules()
+                sites = {site.label: signal_payloads(site, now) for site in self._agent.signals()}
+                present = devices, [schedule.interval(now) for schedule in devices], sites
+                self._sites = sites.keys()
+                if present != published:
+                    self._publish_devices(link, devices, now)
+                    self._publish_sites(link, now)
+                    statuses = self._status, self._shared_status
+                    link.publish(Message(topic, "online") for topic in statuses)
+                    self._confirm(link, len(devices), is_first=published is None)
+                    published = present
+            if live != published_live:
+                self._publish_setpoints(link, with_aliases(self._agent.schedules()), now)
+                published_live = live
             if not (link.poll(_POLL_S) and shared.poll(0.0)):
                 raise TransportError(f"the connection to the broker at {where} was lost")
             while link.received:
@@ -223,15 +238,16 @@ class DeviceLink:
             is_fatal = any(name.endswith("/power") for name in denied)
             if is_fatal and not self._has_served:
                 raise TransportError(problem)
-            self._agent.tell(problem)
+            self._agent.log(problem)
         if is_first and not denied:
-            self._agent.tell(f"{count} devices have their schedule at {where}")
+            self._agent.log(f"{count} devices have their schedule at {where}")
         if is_first and not link.is_v5:
-            self._agent.tell(
+            self._agent.log(
                 f"the broker at {where} lacks MQTT 5: it neither expires set-points nor reports "
                 "denied messages, so devices must check valid_until in DEVICE/setpoint"
             )
-        self._has_served = True
+        self._has_served, self._problem = True, ""
+        self._report("")
 
     def _publish_devices(
         self, link: _Connection, devices: Sequence[Schedule], now: datetime
@@ -239,11 +255,11 @@ class DeviceLink:
         prefix, discovery = self._broker.prefix, self._broker.discovery
         current = {schedule.label: schedule for schedule in with_aliases(devices)}
         for label in self._known.keys() - current.keys():
-            link.publish(withdrawn(self._known[label], prefix))
+            link.publish(withdrawal_messages(self._known[label], prefix))
         self._known = current
         for schedule in devices:
-            link.publish(announced(schedule, prefix, discovery, self._status))
-        link.publish(planned_day(schedule, prefix) for schedule in current.values())
+            link.publish(discovery_messages(schedule, prefix, discovery, self._status))
+        link.publish(schedule_message(schedule, prefix) for schedule in current.values())
         self._publish_setpoints(link, current.values(), now)
 
     def _publish_setpoints(
@@ -252,9 +268,12 @@ class DeviceLink:
         prefix = self._broker.prefix
         for schedule in devices:
             if (end := schedule.valid_until(now)) is None:
-                link.publish(withdrawn(schedule, prefix))
+                link.publish(withdrawal_messages(schedule, prefix))
             else:
-                messages = [*setpoints(schedule, now, prefix), instruction(schedule, now, prefix)]
+                messages = [
+                    *setpoint_messages(schedule, now, prefix),
+                    instruction_message(schedule, now, prefix),
+                ]
                 link.publish(messages, (end - now).total_seconds())
 
     def _publish_sites(self, link: _Connection, now: datetime) -> None:
@@ -267,7 +286,7 @@ class DeviceLink:
     def _on_reading(self, link: _Connection, label: str, message: Any) -> None:
         """Pass a meter reading on. Readings are frequent, so only a new verdict is published."""
         control = self._agent.control
-        if control is None or all(site.label != label for site in self._agent.signals()):
+        if control is None or label not in self._sites:
             return  # The site belongs to another agent, or has never been planned.
         if message.retain:
             problem = "a retained reading is ignored because its age is unknown"
@@ -275,7 +294,7 @@ class DeviceLink:
             problem = control.take_reading(label, bytes(message.payload))
         if self._verdicts.get(label) != problem:
             self._verdicts[label] = problem
-            self._agent.tell(f"{label}: meter reading {problem or 'taken'}")
+            self._agent.log(f"{label}: meter reading {problem or 'taken'}")
             topic = f"{self._broker.prefix}/sites/{label}/meter/taken"
             link.publish([Message(topic, problem or "yes")])
 
@@ -292,12 +311,12 @@ class DeviceLink:
         label = path.split("/")[1]
         if label not in self._known and label not in self._foreign:
             self._foreign.append(label)
-            self._agent.tell(f"{label}: not a device of this agent, so its reports are ignored")
+            self._agent.log(f"{label}: not a device of this agent, so its reports are ignored")
         if label not in self._known or not message.payload:  # An empty one clears the topic.
             return
         if message.retain:
             problem = "a retained report is ignored because its age is unknown"
-            self._agent.tell(f"{label}: {problem}")
+            self._agent.log(f"{label}: {problem}")
         else:
             problem = self._agent.take(path, bytes(message.payload))[1]
         link.publish([Message(f"{prefix}/{label}/taken", problem or "yes")])

@@ -1,14 +1,14 @@
 """Set-points and reports of devices as MQTT messages, with Home Assistant's discovery.
 
-    PREFIX/DEVICE/power            what to do at present, kW; feeding in is positive
+    PREFIX/DEVICE/power            the present set-point, kW; feed-in is positive
     PREFIX/DEVICE/setpoint         {"mode": "plan", "kw": …, "valid_until": …} or {"mode": "local"}
-    PREFIX/DEVICE/energy           what will be stored at the end of the interval, kWh
-    PREFIX/DEVICE/schedule         all of it: [{"start": ISO 8601, "kw": …, "kwh": …}, …]
-    PREFIX/DEVICE/energy/set       a report: what is stored, kWh
+    PREFIX/DEVICE/energy           the planned stored energy at the end of the interval, kWh
+    PREFIX/DEVICE/schedule         the whole day: [{"start": ISO 8601, "kw": …, "kwh": …}, …]
+    PREFIX/DEVICE/energy/set       a report of the stored energy, kWh
     PREFIX/DEVICE/forecast/set     a report: {"start": ISO 8601, "minutes": 15, "kw": [0, 0.4, …]}
-    PREFIX/DEVICE/taken            what came of the last report
+    PREFIX/DEVICE/taken            "yes", or why the last report was rejected
 
-Everything but reports is retained, so that whoever connects later knows it at once.
+Everything except reports is retained, so that a client that connects later receives it at once.
 """
 
 import hashlib
@@ -16,22 +16,23 @@ import json
 import math
 import re
 import unicodedata
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime, timedelta
-from typing import Final, NamedTuple
-
-import pandas as pd
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from veilgrid.deploy.telemetry import DeviceState, Reports, Step
 from veilgrid.scenario.scenario import Scenario
+
+if TYPE_CHECKING:
+    import pandas as pd
 
 STEP_COUNT_MAX: Final = 10_000
 _LOCAL: Final = '{"mode": "local"}'
 
 
 class Message(NamedTuple):
-    """What is published; retained."""
+    """A retained MQTT message."""
 
     topic: str
     payload: str
@@ -41,27 +42,29 @@ class LiveSetpoint(NamedTuple):
     """The real-time controller's instruction, which replaces the planned power until it expires.
 
     ``mode`` is ``live``, ``self-consumption``, or ``local`` for a device that controls itself.
+    ``contributors`` is the number of site processes in the live sum, or 0 without one.
     """
 
     mode: str
     kw: float
     until: datetime
+    contributors: int = 0
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Schedule:
-    """What one device does, by interval.
+    """The planned power and energy of one device in each interval.
 
     Attributes
     ----------
     label
-        Stands for the device in topics.
+        The device's name in topics.
     alias
         The label of earlier releases, if it differs and is unambiguous; it is served too.
     power_kw, stored_kwh : (interval,)
-        Feeding in is positive; ``stored_kwh`` is empty where nothing is stored.
+        Feed-in is positive. ``stored_kwh`` is empty for a device that stores no energy.
     capacity_kwh
-        0 where nothing is stored.
+        0 for a device that stores no energy.
     """
 
     device: str
@@ -92,28 +95,41 @@ class Schedule:
 
 def with_aliases(devices: Sequence[Schedule]) -> list[Schedule]:
     """Return the schedules, and a copy of each under its alias."""
-    return [*devices, *(replace(one, label=one.alias, alias="") for one in devices if one.alias)]
+    return [
+        *devices,
+        *(
+            replace(schedule, label=schedule.alias, alias="")
+            for schedule in devices
+            if schedule.alias
+        ),
+    ]
 
 
-def schedules(scenario: Scenario, planned: pd.DataFrame, sites: Sequence[str]) -> list[Schedule]:
-    """Return the schedule of each device, or of those at some sites.
+def schedules(scenario: Scenario, planned: "pd.DataFrame", sites: Sequence[str]) -> list[Schedule]:
+    """Return the schedule of each device, or of those at some sites, from a run's ``devices``."""
+    series = {
+        str(name): {"p_mw": rows["p_mw"]}
+        | ({"energy_mwh": rows["energy_mwh"]} if rows["energy_mwh"].notna().all() else {})
+        for name, rows in planned.groupby("device", sort=False)
+    }
+    return make_schedules(scenario, series, sites)
 
-    ``planned`` is the table ``devices`` of a run.
-    """
-    horizon, found = scenario.horizon, []
+
+def make_schedules(
+    scenario: Scenario, series: Mapping[str, Mapping[str, Any]], sites: Sequence[str]
+) -> list[Schedule]:
+    """Return schedules from each device's ``p_mw`` and, if it stores energy, ``energy_mwh``."""
+    horizon, result = scenario.horizon, []
     starts = [start.astimezone(UTC) for start in horizon.local_times()]
-    rows_of = {str(name): rows for name, rows in planned.groupby("device", sort=False)}
     names = [device.name for device in scenario.devices]
     labels, plain = unique_labels(names), [label_of(name) for name in names]
-    for device, label in zip(scenario.devices, labels, strict=True):
-        rows = rows_of.get(device.name)
-        if rows is None or (sites and str(device.bus) not in sites):
+    for device, label, former in zip(scenario.devices, labels, plain, strict=True):
+        planned = series.get(device.name)
+        if planned is None or (sites and str(device.bus) not in sites):
             continue
-        stored = rows["energy_mwh"]
-        has_store = bool(stored.notna().all())
-        former = label_of(device.name)
-        most = getattr(device, "energy_max_mwh", 0.0)
-        found.append(
+        stored_kwh = [1000.0 * float(energy) for energy in planned.get("energy_mwh", ())]
+        capacity_kwh = 1000.0 * getattr(device, "energy_max_mwh", 0.0)
+        result.append(
             Schedule(
                 device=device.name,
                 site=str(device.bus),
@@ -121,18 +137,18 @@ def schedules(scenario: Scenario, planned: pd.DataFrame, sites: Sequence[str]) -
                 label=label,
                 starts=starts,
                 minutes=horizon.interval_minutes,
-                power_kw=[1000.0 * float(power) for power in rows["p_mw"]],
-                stored_kwh=[1000.0 * float(energy) for energy in stored] if has_store else [],
-                capacity_kwh=1000.0 * most if has_store and math.isfinite(most) else 0.0,
+                power_kw=[1000.0 * float(power) for power in planned["p_mw"]],
+                stored_kwh=stored_kwh,
+                capacity_kwh=capacity_kwh if stored_kwh and math.isfinite(capacity_kwh) else 0.0,
                 has_forecast=hasattr(device, "available_mw"),
                 alias=former if former != label and plain.count(former) == 1 else "",
             )
         )
-    return found
+    return result
 
 
 def label_of(name: str) -> str:
-    """Return a name with the letters that a topic can hold."""
+    """Replace the characters of a name that a topic cannot hold."""
     return re.sub(r"[^A-Za-z0-9_-]+", "_", name) or "device"
 
 
@@ -154,11 +170,11 @@ def unique_labels(names: Sequence[str]) -> list[str]:
     return labels
 
 
-def announced(
+def discovery_messages(
     schedule: Schedule, prefix: str, discovery: str, status_topic: str = ""
 ) -> Iterator[Message]:
     """Yield the discovery messages of a device; it is available while ``status_topic`` is."""
-    own = f"{prefix}/{schedule.label}"
+    topic = f"{prefix}/{schedule.label}"
     common: dict[str, object] = {
         "availability_topic": status_topic or f"{prefix}/status",
         "device": {
@@ -171,8 +187,8 @@ def announced(
     }
     power: dict[str, object] = {
         "name": "Planned power",
-        "state_topic": f"{own}/power",
-        "json_attributes_topic": f"{own}/schedule",
+        "state_topic": f"{topic}/power",
+        "json_attributes_topic": f"{topic}/schedule",
         "unit_of_measurement": "kW",
         "device_class": "power",
         "state_class": "measurement",
@@ -183,13 +199,13 @@ def announced(
     energy: dict[str, object] = {"unit_of_measurement": "kWh", "device_class": "energy_storage"}
     planned: dict[str, object] = {
         "name": "Planned energy",
-        "state_topic": f"{own}/energy",
+        "state_topic": f"{topic}/energy",
         **energy,
     }
     yield entity(discovery, "sensor", f"{prefix}_{schedule.label}_energy", common | planned)
     reported: dict[str, object] = {
         "name": "Stored energy",
-        "command_topic": f"{own}/energy/set",
+        "command_topic": f"{topic}/energy/set",
         "min": 0,
         "max": round(schedule.capacity_kwh, 3) or 1000,
         "step": 0.001,
@@ -200,12 +216,12 @@ def announced(
 
 
 def entity(discovery: str, component: str, identity: str, settings: dict[str, object]) -> Message:
-    """Return the message from which Home Assistant knows one entity."""
+    """Return the discovery message of one Home Assistant entity."""
     payload = json.dumps({"unique_id": identity, **settings}, ensure_ascii=False)
     return Message(f"{discovery}/{component}/{identity}/config", payload)
 
 
-def planned_day(schedule: Schedule, prefix: str) -> Message:
+def schedule_message(schedule: Schedule, prefix: str) -> Message:
     """Return the whole schedule of a device."""
     entries = [
         {"start": start.isoformat(), "kw": round(power, 4)}
@@ -215,36 +231,39 @@ def planned_day(schedule: Schedule, prefix: str) -> Message:
     return Message(f"{prefix}/{schedule.label}/schedule", json.dumps({"schedule": entries}))
 
 
-def setpoints(schedule: Schedule, now: datetime, prefix: str) -> Iterator[Message]:
-    """Yield what a device is to do at present; nothing outside the planned day."""
+def setpoint_messages(schedule: Schedule, now: datetime, prefix: str) -> Iterator[Message]:
+    """Yield a device's present power and energy; nothing outside the planned day."""
     interval = schedule.interval(now)
     if interval is None:
         return
-    own = f"{prefix}/{schedule.label}"
+    topic = f"{prefix}/{schedule.label}"
     power = schedule.power_kw[interval] if schedule.live is None else schedule.live.kw
-    yield Message(f"{own}/power", f"{power:.4f}")
+    yield Message(f"{topic}/power", f"{power:.4f}")
     if schedule.stored_kwh:
-        yield Message(f"{own}/energy", f"{schedule.stored_kwh[interval]:.4f}")
+        yield Message(f"{topic}/energy", f"{schedule.stored_kwh[interval]:.4f}")
 
 
-def instruction(schedule: Schedule, now: datetime, prefix: str) -> Message:
+def instruction_message(schedule: Schedule, now: datetime, prefix: str) -> Message:
     """Return the present set-point with its expiry, or the instruction to use local control."""
     index, end = schedule.interval(now), schedule.valid_until(now)
     payload = _LOCAL
     if index is not None and end is not None:
-        mode, power, _ = schedule.live or ("plan", round(schedule.power_kw[index], 4), end)
-        payload = json.dumps({"mode": mode, "kw": power, "valid_until": end.isoformat()})
+        live = schedule.live or LiveSetpoint("plan", round(schedule.power_kw[index], 4), end)
+        fields = {"mode": live.mode, "kw": live.kw, "valid_until": end.isoformat()}
+        payload = json.dumps(
+            fields | ({"contributors": live.contributors} if live.contributors else {})
+        )
     return Message(f"{prefix}/{schedule.label}/setpoint", payload)
 
 
-def withdrawn(schedule: Schedule, prefix: str) -> list[Message]:
+def withdrawal_messages(schedule: Schedule, prefix: str) -> list[Message]:
     """Return the messages that replace retained set-points while no plan holds."""
     payloads = {"power": "None", "setpoint": _LOCAL}
     payloads |= {"energy": "None"} if schedule.stored_kwh else {}
     return [Message(f"{prefix}/{schedule.label}/{kind}", text) for kind, text in payloads.items()]
 
 
-def taken(
+def apply_report(
     topic: str,
     payload: bytes,
     devices: Sequence[Schedule],
@@ -252,54 +271,59 @@ def taken(
     now: datetime,
     reports: Reports,
 ) -> tuple[Reports, str, str]:
-    """Take a report in.
+    """Validate a device's report and add it to the others.
 
     Returns
     -------
-    The reports with it; the label of the device; what is wrong with it, empty if it counts.
+    tuple
+        The updated reports, the device's label, and why the report is rejected (empty if not).
     """
-    label, _, what = topic.removeprefix(f"{prefix}/").partition("/")
-    schedule = next((one for one in with_aliases(devices) if one.label == label), None)
+    label, _, kind = topic.removeprefix(f"{prefix}/").partition("/")
+    schedule = next((device for device in with_aliases(devices) if device.label == label), None)
     if schedule is None:
         return reports, label, "no such device is planned"
     text = payload[:1_000_000].decode("utf-8", "replace").strip()
-    if what == "energy/set":
-        return _energy(text, schedule, now, reports)
-    return _forecast(text, schedule, reports)
+    if kind == "energy/set":
+        return _apply_energy(text, schedule, now, reports)
+    return _apply_forecast(text, schedule, reports)
 
 
-def _energy(
+def _apply_energy(
     text: str, schedule: Schedule, now: datetime, reports: Reports
 ) -> tuple[Reports, str, str]:
     try:
         value = float(text)
     except ValueError:
-        return reports, schedule.label, f"{text[:40]!r} is no energy in kWh, e.g. 3.2"
-    most = schedule.capacity_kwh
+        return reports, schedule.label, f"{text[:40]!r} is not an energy in kWh, e.g. 3.2"
+    capacity_kwh = schedule.capacity_kwh
     if not schedule.stored_kwh:
         return reports, schedule.label, "this device stores nothing"
-    if not 0.0 <= value <= most * 1.001:
-        return reports, schedule.label, f"{value:g} kWh, it holds 0 to {most:g}"
+    if not 0.0 <= value <= capacity_kwh * 1.001:
+        return (
+            reports,
+            schedule.label,
+            f"{value:g} kWh is out of range; the device holds 0 to {capacity_kwh:g}",
+        )
     state = DeviceState(value / 1000.0, now.isoformat(timespec="seconds"))
     states = {**reports.states, schedule.device: state}
     return replace(reports, states=states), schedule.label, ""
 
 
-def _forecast(text: str, schedule: Schedule, reports: Reports) -> tuple[Reports, str, str]:
+def _apply_forecast(text: str, schedule: Schedule, reports: Reports) -> tuple[Reports, str, str]:
     example = '{"start": "2026-05-05T00:00:00+02:00", "minutes": 15, "kw": [0, 0.4]}'
     if not schedule.has_forecast:
         return reports, schedule.label, "this device has no forecast"
     try:
-        told = json.loads(text)
-        start, minutes = datetime.fromisoformat(told["start"]), float(told["minutes"])
-        powers = [float(power) for power in told["kw"]]
+        report = json.loads(text)
+        start, minutes = datetime.fromisoformat(report["start"]), float(report["minutes"])
+        powers = [float(power) for power in report["kw"]]
     except (ValueError, TypeError, KeyError, RecursionError):
-        return reports, schedule.label, f"is no forecast, e.g. {example}"
-    is_sound = all(math.isfinite(power) and power >= 0.0 for power in powers)
-    if not (start.tzinfo and 0.0 < minutes <= 1440.0 and is_sound and powers):
-        return reports, schedule.label, f"needs an offset of its time, and powers >= 0: {example}"
+        return reports, schedule.label, f"is not a forecast, e.g. {example}"
+    is_valid = all(math.isfinite(power) and power >= 0.0 for power in powers)
+    if not (start.tzinfo and 0.0 < minutes <= 1440.0 and is_valid and powers):
+        return reports, schedule.label, f"needs a UTC offset and powers >= 0: {example}"
     if len(powers) > STEP_COUNT_MAX:
-        return reports, schedule.label, f"has {len(powers)} steps, at most {STEP_COUNT_MAX}"
+        return reports, schedule.label, f"has {len(powers)} steps; the limit is {STEP_COUNT_MAX}"
     steps = [
         Step((start + timedelta(minutes=minutes * at)).isoformat(), minutes, power / 1000.0)
         for at, power in enumerate(powers)

@@ -11,6 +11,7 @@ import json
 from collections.abc import Sequence
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
+from pathlib import Path
 from typing import Final, NamedTuple
 
 import numpy as np
@@ -39,18 +40,34 @@ class Slot(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class SiteSignals:
-    """The prices and limits of one site; ``label`` stands for it in topics."""
+    """The prices and limits of one site; ``label`` is its name in topics."""
 
     label: str
     slots: Sequence[Slot]
 
 
+def envelope_path(state_folder: Path, slug: str) -> Path:
+    """Return the file with the operating envelopes of a planning run."""
+    return state_folder / "sums" / f"{slug}.envelopes.json"
+
+
+def read_envelopes(state_folder: Path, slug: str) -> dict[str, Floats] | None:
+    """Return each bus's bounds on its net demand, (lower or upper, interval), in kW, if stored."""
+    try:
+        stored = json.loads(envelope_path(state_folder, slug).read_bytes())
+    except FileNotFoundError:
+        return None
+    return {bus: np.array(bounds) for bus, bounds in stored.items()}
+
+
 def site_signals(
-    scenario: Scenario, site: str, demand_mw: Floats, price: Floats | None
+    scenario: Scenario,
+    site: str,
+    demand_mw: Floats,
+    price: Floats | None,
+    envelope_kw: Floats | None = None,
 ) -> SiteSignals:
     """Return the signals of a site for one planned day.
-
-    The envelope reaches from zero to the planned exchange, for which the network was checked.
 
     Parameters
     ----------
@@ -62,6 +79,9 @@ def site_signals(
         Planned net demand.
     price : (interval,), currency/MWh
         The community's price at the site; without one the tariff applies.
+    envelope_kw : (lower or upper, interval)
+        Its operating envelope. Without one, the limits reach from zero to the planned exchange, for
+        which the network was checked.
     """
     names = [str(bus.name) for bus in scenario.network.buses]
     index, horizon = names.index(site), scenario.horizon
@@ -73,7 +93,8 @@ def site_signals(
         buy, sell = buy + charges.import_price, sell - charges.export_price
     length = timedelta(minutes=horizon.interval_minutes)
     starts = [start.astimezone(UTC) for start in horizon.local_times()]
-    columns = buy / 1e3, sell / 1e3, (1e3 * demand_mw).clip(0.0), (-1e3 * demand_mw).clip(0.0)
+    lower_kw, upper_kw = [1e3 * demand_mw] * 2 if envelope_kw is None else envelope_kw
+    columns = buy / 1e3, sell / 1e3, upper_kw.clip(0.0), (-lower_kw).clip(0.0)
     slots = [
         Slot(start, start + length, *(round(float(value), 6) + 0.0 for value in values))
         for start, *values in zip(starts, *columns, strict=True)

@@ -1,11 +1,12 @@
 """The members and prices of recent days, from the bulletins that a process has stored."""
 
+from collections.abc import Iterable
 from datetime import date
 from typing import Final, NamedTuple
 
 from veilgrid.deploy.daily.bulletin import Bulletin, DayInputs
 from veilgrid.deploy.daily.store import BULLETINS, announced_deployment, load_record
-from veilgrid.deploy.settings import ProcessEntry, Settings
+from veilgrid.deploy.settings import DeploymentFile, ProcessEntry, Settings
 from veilgrid.errors import SetupError
 from veilgrid.machine import NodeId
 from veilgrid.mpc.session.threshold import product_degree
@@ -21,23 +22,30 @@ class RecordedDay(NamedTuple):
     sites: tuple[ProcessEntry, ...]
 
 
+def member_buses(deployment: DeploymentFile, node: str, buses: Iterable[str]) -> list[str]:
+    """Return the buses of a site process that share energy; the operator also holds vacant ones."""
+    is_hosted = node.removeprefix("site-").isdecimal()
+    return [bus for bus in buses if not is_hosted or bus in deployment.hosted_members]
+
+
 class Directory:
-    """Who takes part in the services. Former members remain until their bulletins are pruned.
+    """The participants of the services. Former members remain until their bulletins are pruned.
 
     Attributes
     ----------
     degree
-        Of all sharings: so many parties together learn nothing.
+        The degree of all sharings. This many parties together learn nothing.
     """
 
     def __init__(self, settings: Settings) -> None:
         self.settings, processes = settings, settings.deployment.process
-        self.operator = next(NodeId(one.node) for one in processes if one.role == "operator")
-        self.parties = tuple(NodeId(one.node) for one in processes if one.role == "party")
+        self.operator = next(NodeId(entry.node) for entry in processes if entry.role == "operator")
+        self.parties = tuple(NodeId(entry.node) for entry in processes if entry.role == "party")
         self.degree = product_degree(len(self.parties))
         self.days: dict[date, RecordedDay] = {}
         self.entries: dict[str, ProcessEntry] = {}
         self._runs: dict[str, RecordedDay | None] = {}
+        self._left_out: dict[str, frozenset[str]] = {}
         self.refresh()
 
     def refresh(self) -> None:
@@ -47,8 +55,8 @@ class Directory:
         self.days = {date.fromisoformat(slug[:10]): run for slug, run in self._runs.items() if run}
         processes = self.settings.deployment.process
         sites = [site for day in self.days.values() for site in day.sites]
-        fixed = [one for one in processes if one.role != "site"]
-        self.entries = {one.node: one for one in (*processes, *sites, *fixed)}
+        fixed = [entry for entry in processes if entry.role != "site"]
+        self.entries = {entry.node: entry for entry in (*processes, *sites, *fixed)}
 
     def _read(self, slug: str) -> RecordedDay | None:
         try:
@@ -57,7 +65,27 @@ class Directory:
             processes = announced_deployment(self.settings, bulletin.inputs).process
         except SetupError:
             return None  # Planning reports such a bulletin.
-        return RecordedDay(bulletin.inputs, tuple(one for one in processes if one.role == "site"))
+        sites = tuple(entry for entry in processes if entry.role == "site")
+        self._left_out[slug] = frozenset(bulletin.left_out)
+        return RecordedDay(bulletin.inputs, sites)
+
+    def planned_sites(self, slug: str) -> dict[str, tuple[str, ...]]:
+        """Return the buses of each site process in a planning run; empty if it is unknown."""
+        if (run := self._runs.get(slug)) is None:
+            return {}
+        left_out = self._left_out[slug]
+        return {site.node: site.buses for site in run.sites if site.node not in left_out}
+
+    def planned_members(self, slug: str) -> set[str]:
+        """Return those site processes of a planning run that share energy."""
+        deployment, sites = self.settings.deployment, self.planned_sites(slug)
+        return {node for node, buses in sites.items() if member_buses(deployment, node, buses)}
+
+    def power_max_mw(self, node: str) -> float:
+        """Return the bound on the net demand that a site process may put into a sum."""
+        deployment, entry = self.settings.deployment, self.entries.get(node)
+        buses = member_buses(deployment, node, entry.buses if entry else ())
+        return max(len(buses), 1) * deployment.member_power_max_kw / 1e3
 
     def key(self, node: str) -> bytes:
         """Return a process's verification key; it is empty if the process is unknown."""
@@ -72,12 +100,12 @@ class Directory:
         me, offset = self.settings.me, self.settings.deployment.service_offset
         return [
             Peer(
-                node=NodeId(one.node),
-                role=one.role,
-                host=one.host,
-                port=None if one.role == "site" or one.port is None else one.port + offset,
-                verify_key=bytes.fromhex(one.verify_key),
+                node=NodeId(entry.node),
+                role=entry.role,
+                host=entry.host,
+                port=None if entry.role == "site" or entry.port is None else entry.port + offset,
+                verify_key=bytes.fromhex(entry.verify_key),
             )
-            for one in self.entries.values()
-            if one.node != me.node and one.role in _ROLES and {one.role, me.role} != {"site"}
+            for entry in self.entries.values()
+            if entry.node != me.node and entry.role in _ROLES and {entry.role, me.role} != {"site"}
         ]

@@ -26,15 +26,24 @@ from veilgrid.tables.reader import several
 
 HISTORY: Final = "history"
 """The scenario folder, inside a member's own, whose tables hold earlier days."""
+LOAD, REACTIVE = "load", "reactive"
 _COVERAGE: Final = 0.5
 
 
 class BidForecast(NamedTuple):
-    """The day to bid, the error samples of each bus (sample, interval; per-unit), and warnings."""
+    """The day to bid, its error samples (sample, interval; per-unit), and warnings.
+
+    The errors of a bus's net demand are under its name, and their parts under :func:`error_key`.
+    """
 
     scenario: Scenario
     errors: dict[str, Floats]
     warnings: list[str]
+
+
+def error_key(bus: str, part: str) -> str:
+    """Return the key of the errors of a bus's active or reactive load."""
+    return f"{bus}\x1f{part}"
 
 
 def forecast_bid(settings: Settings, scenario: Scenario, dated: Collection[str]) -> BidForecast:
@@ -54,14 +63,14 @@ def forecast_bid(settings: Settings, scenario: Scenario, dated: Collection[str])
     past = replace(horizon, start=horizon.local_time(-start).isoformat(), interval_count=start)
     readings, typical = _readings(settings, past), measured_series(scenario)
     devices = {device.name for device in scenario.devices if device.bus in buses}
-    own = [
+    candidates = [
         (table, name)
         for table, name in typical
         if name in (buses if table in LOAD_SERIES else devices) and f"{table}.csv" not in dated
     ]
-    known = [key for key in own if np.isfinite(readings.get(key, [])).sum() >= per_day]
+    known = [key for key in candidates if np.isfinite(readings.get(key, [])).sum() >= per_day]
     warnings = []
-    lacking = [key for key in own if key not in known and key[0] != "load_q_mvar"]
+    lacking = [key for key in candidates if key not in known and key[0] != "load_q_mvar"]
     if names := [name for table, name in lacking if typical[table, name].any()]:
         warnings.append(
             f"{several(names)}: the meter history of the last {HISTORY_DAYS} days is shorter than "
@@ -72,22 +81,32 @@ def forecast_bid(settings: Settings, scenario: Scenario, dated: Collection[str])
     unknown = np.full(start + count, np.nan)
     series = dict.fromkeys(typical, unknown)
     series |= {key: np.append(readings[key], unknown[start:]) for key in known}
-    kept = {key: np.append(unknown[:start], typical[key]) for key in typical if key not in known}
+    unchanged = {
+        key: np.append(unknown[:start], typical[key]) for key in typical if key not in known
+    }
     recorded = replace(
         extend(scenario, start + count), horizon=replace(past, interval_count=start + count)
     )
     outlook = forecast_scenario(
-        with_series(recorded, series), start, start + count, horizon=scenario, external=kept
+        with_series(recorded, series), start, start + count, horizon=scenario, external=unchanged
     )
     reactive = {
         ("load_q_mvar", bus): outlook.series["load_p_mw", bus].mean * _reactive_share(typical, bus)
         for table, bus in known
-        if table == "load_p_mw" and ("load_q_mvar", bus) in set(own) - set(known)
+        if table == "load_p_mw" and ("load_q_mvar", bus) in set(candidates) - set(known)
     }
     expected, relaxed = relax_unreachable(with_series(outlook.scenario, reactive))
     warnings += [f"{name} cannot reach its target, which was lowered" for name in relaxed]
     names = [str(bus.name) for bus in scenario.network.buses]
-    errors = {bus: outlook.net_errors[names.index(bus)] for bus in buses}
+    errors: dict[str, Floats] = {}
+    for bus in buses:
+        row, is_derived = names.index(bus), ("load_q_mvar", bus) in reactive
+        derived = outlook.load_errors[row] * _reactive_share(typical, bus)
+        errors[bus], errors[error_key(bus, LOAD)] = (
+            outlook.net_errors[row],
+            outlook.load_errors[row],
+        )
+        errors[error_key(bus, REACTIVE)] = derived if is_derived else outlook.reactive_errors[row]
     return BidForecast(expected, errors, warnings)
 
 
@@ -113,6 +132,6 @@ def _readings(settings: Settings, past: Horizon) -> dict[SeriesKey, Floats]:
     index[(index < 0) | (index >= history.horizon.interval_count)] = -1
     for key, values in measured_series(history).items():
         if np.nan_to_num(values).any():  # A column that the folder lacks is read as zeros.
-            given = np.append(values, np.nan)[index]
-            readings[key] = np.where(np.isnan(given), readings.get(key, np.nan), given)
+            supplied = np.append(values, np.nan)[index]
+            readings[key] = np.where(np.isnan(supplied), readings.get(key, np.nan), supplied)
     return readings

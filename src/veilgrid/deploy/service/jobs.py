@@ -6,10 +6,13 @@ from dataclasses import replace
 from typing import Any, Final
 
 from veilgrid.billing.machines import Roster
+from veilgrid.control.policy import SHARE_HOURS
+from veilgrid.control.secure_sums import INPUT_BOUND, INPUT_SCALE
 from veilgrid.deploy.node.sealed_roles import box_of
 from veilgrid.deploy.service.bill_messages import BillJob
 from veilgrid.deploy.service.directory import Directory
 from veilgrid.deploy.service.messages import Job, JobMessage, SumJob, job_id
+from veilgrid.deploy.service.status import ServiceStatus
 from veilgrid.machine import (
     START,
     Compute,
@@ -30,6 +33,8 @@ SUM_TIMEOUT_S: Final = 3.0
 """A live sum that takes longer is given up, and the next one is asked of other parties."""
 _TICK: Final = "tick"
 _TICK_NS: Final = 200_000_000
+_ABSENT_TICKS: Final = 50
+"""Messages are queued for a peer that has been away for less, as after a certificate's renewal."""
 _EARLY_MAX: Final = 256
 _CLOCK_SKEW_S: Final = 30.0
 _LENGTH_MAX: Final = 100_000
@@ -47,6 +52,8 @@ class JobHost:
         Returns the peers that can be reached now.
     clock
         Returns the seconds since 1970.
+    status
+        Receives problems and counters.
     """
 
     def __init__(
@@ -54,15 +61,18 @@ class JobHost:
         directory: Directory,
         connected: Callable[[], Collection[NodeId]],
         clock: Callable[[], float],
+        status: ServiceStatus | None = None,
     ) -> None:
+        self.status = status or ServiceStatus()
         self.directory, self.settings = directory, directory.settings
         self.connected, self.clock, self.signer = connected, clock, self.settings.signer()
         self.jobs: dict[bytes, tuple[Job, Machine]] = {}
         self._started_s, self._issued_s = clock(), dict[str, float]()
+        self._tick_count, self._last_seen = 0, dict[NodeId, int]()
         self._early: dict[NodeId, deque[JobMessage]] = {}
 
     def on_tick(self) -> list[Effect]:
-        """Do what is due; this is called five times a second."""
+        """Run the periodic work; this is called five times a second."""
         return []
 
     def on_message(self, sender: NodeId, message: Any) -> list[Effect]:  # noqa: ARG002
@@ -70,18 +80,25 @@ class JobHost:
         return []
 
     def on_outcome(self, job: Job, outcome: Any) -> list[Effect]:  # noqa: ARG002
-        """Handle what the machine of a job has decided."""
+        """Handle the outcome of a job's machine."""
         return []
 
     def handle(self, event: Event) -> list[Effect]:
-        """Advance by one event. Messages to absent peers are dropped, as they would be stale."""
+        """Advance by one event. Messages to peers that stay away are dropped, as they go stale."""
         effects = self._dispatch(event)
-        present = self.connected() if effects else ()
-        return [one for one in effects if not isinstance(one, Send) or one.to in present]
+        if effects:
+            self._last_seen |= dict.fromkeys(self.connected(), self._tick_count)
+        since = self._tick_count - _ABSENT_TICKS
+        return [
+            effect
+            for effect in effects
+            if not isinstance(effect, Send) or self._last_seen.get(effect.to, since) > since
+        ]
 
     def _dispatch(self, event: Event) -> list[Effect]:
         match event:
             case TimerFired(name) if name in (START, _TICK):
+                self._tick_count += 1
                 return [*self.on_tick(), SetTimer(_TICK, _TICK_NS)]
             case TimerFired(name):
                 key, _, inner = name.partition(" ")
@@ -120,7 +137,7 @@ class JobHost:
         self.jobs[key] = job, machine
         effects = self._step(key, TimerFired(START))
         for sender, queue in self._early.items():
-            for early in [one for one in queue if one.job == key]:
+            for early in [message for message in queue if message.job == key]:
                 queue.remove(early)
                 effects += self._step(key, Received(sender, early.message))
         return effects
@@ -145,13 +162,22 @@ class JobHost:
         """Return the terms of the committee that computes a sum."""
         return Terms(b"sum " + job_id(job), tuple(map(NodeId, job.parties)), self.directory.degree)
 
+    def input_bound(self, job: SumJob, site: str) -> int:
+        """Return the largest magnitude of an element of a site's summand, in fixed point.
+
+        Day-ahead inputs may be larger than the net demand: the storage capacity counts both
+        directions for some hours, and a path includes the forecast error.
+        """
+        bound_mw = self.directory.power_max_mw(site) * (2 * SHARE_HOURS if job.plan else 1)
+        return min(round(bound_mw * INPUT_SCALE), INPUT_BOUND)
+
     def verify_keys(self) -> dict[NodeId, bytes]:
         """Return the verification keys of the operator and the parties."""
         directory = self.directory
         return {node: directory.key(node) for node in (directory.operator, *directory.parties)}
 
     def roster(self, job: BillJob) -> Roster:
-        """Return who takes part in a billing run."""
+        """Return the participants of a billing run."""
         directory, patience_s = self.directory, round(self.settings.deployment.patience_s)
         return Roster(
             run=job_id(job),
@@ -159,15 +185,21 @@ class JobHost:
             operator_key=directory.key(directory.operator),
             parties=directory.parties,
             box_keys=tuple(box_of(directory.key(party)) for party in directory.parties),
-            member_nodes=tuple(dict.fromkeys(NodeId(one.node) for one in job.accounts.values())),
-            member_keys={name: directory.key(one.node) for name, one in job.accounts.items()},
+            member_nodes=tuple(
+                dict.fromkeys(NodeId(account.node) for account in job.accounts.values())
+            ),
+            member_keys={
+                name: directory.key(account.node) for name, account in job.accounts.items()
+            },
             intake_s=patience_s,
             timeout_s=patience_s,
         )
 
 
 def kind_of(job: Job) -> str:
-    """Return ``bill``, ``day`` or ``live``."""
+    """Return ``bill``, ``envelope``, ``day`` or ``live``."""
     if isinstance(job, BillJob):
         return "bill"
+    if job.is_envelope:
+        return "envelope"
     return "day" if job.plan else "live"

@@ -12,7 +12,8 @@ class SumJob(msgspec.Struct, frozen=True, kw_only=True, tag=True):
     """The operator asks some parties for the sum of one vector from each of some site processes.
 
     ``plan`` is the slug of the planning run whose day-ahead sums are wanted, or empty for the live
-    offers.
+    offers. With ``is_envelope``, the job computes the operating envelopes of that run instead; the
+    length of each input then follows from the bulletin.
     """
 
     issued_s: float
@@ -20,6 +21,7 @@ class SumJob(msgspec.Struct, frozen=True, kw_only=True, tag=True):
     length: int
     parties: tuple[str, ...]
     sites: tuple[str, ...]
+    is_envelope: bool = False
 
 
 Job = SumJob | BillJob
@@ -33,21 +35,27 @@ class JobMessage(msgspec.Struct, frozen=True, tag=True):
 
 
 class SumResult(msgspec.Struct, frozen=True, tag=True):
-    """A party's result of a job in fixed point, which it sends to the sites."""
+    """A party's result of a job, which it sends to the sites that count in it.
+
+    Sums are in MW. For envelopes, ``values`` are the positions along the sites' paths.
+    """
 
     job: bytes
     values: tuple[float, ...]
+    contributors: int = 0
 
 
 class SiteStatus(msgspec.Struct, frozen=True, kw_only=True, tag=True):
-    """What a site process can take part in. It is sent to the operator every second.
+    """The readiness of a site process, which it reports every second and after each change.
 
     Attributes
     ----------
     is_live
-        Whether it has a plan and fresh meter readings.
+        True if it has a plan and fresh meter readings.
     plans
         The length of its summand for each planning run that still lacks the day-ahead sums.
+    envelopes
+        The planning runs whose operating envelopes it has not contributed to yet.
     readings
         For each ended billing period, when its readings last changed.
     complete
@@ -58,6 +66,7 @@ class SiteStatus(msgspec.Struct, frozen=True, kw_only=True, tag=True):
 
     is_live: bool = False
     plans: dict[str, int] = {}
+    envelopes: tuple[str, ...] = ()
     readings: dict[str, float] = {}
     complete: tuple[str, ...] = ()
     statements: dict[str, int] = {}

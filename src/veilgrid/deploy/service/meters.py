@@ -22,11 +22,11 @@ GRID: Final = "grid_mw"
 """The table of a site's net demand. The other tables are named as in a scenario."""
 EXAMPLE: Final = '{"grid_kw": 1.2, "devices": {"battery-1": {"kw": -0.5, "kwh": 3.2}}}'
 _BIN_S: Final = 300
-_HOLD_S: Final = 120.0
+HOLD_S: Final = 120.0
 """A reading is taken to hold until the next one, if that follows within this time."""
 _POWER_MAX_KW: Final = 100_000.0
 _Bins = dict[str, dict[int, tuple[float, float]]]
-"""By series and start of a bin: the integral of the power in MW s, and the seconds covered."""
+"""The integral of the power in MW s and the seconds covered, by series and start of a bin."""
 
 
 class DeviceReading(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -55,17 +55,20 @@ def parse_reading(payload: bytes) -> MeterReading:
     Raises
     ------
     ValueError
-        With a message for whoever sent it.
+        The payload is invalid; the message is meant for its sender.
     """
     try:
         reading = msgspec.json.decode(payload, type=MeterReading)
     except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
         raise ValueError(f"is not a meter reading ({error}); for example {EXAMPLE}") from None
     devices = reading.devices.values()
-    amounts = [value or 0.0 for one in devices for value in (one.kwh, one.available_kw)]
+    amounts = [value or 0.0 for device in devices for value in (device.kwh, device.available_kw)]
     if min(amounts, default=0.0) < 0.0:
         raise ValueError("has a negative kwh or available_kw")
-    if max(map(abs, [reading.grid_kw, *amounts, *(one.kw for one in devices)])) > _POWER_MAX_KW:
+    if (
+        max(map(abs, [reading.grid_kw, *amounts, *(device.kw for device in devices)]))
+        > _POWER_MAX_KW
+    ):
         raise ValueError(f"has a value above {_POWER_MAX_KW:g}; the units are kW and kWh")
     return reading
 
@@ -85,7 +88,7 @@ class MeterHistory:
         with self._lock:
             since_s, previous = self._previous.get(bus, (-math.inf, reading))
             self._previous[bus] = now_s, reading
-            while 0.0 < now_s - since_s <= _HOLD_S:
+            while 0.0 < now_s - since_s <= HOLD_S:
                 start = int(since_s // _BIN_S) * _BIN_S
                 seconds = min(now_s, start + _BIN_S) - since_s
                 for series, power_kw in _series_of(bus, previous):

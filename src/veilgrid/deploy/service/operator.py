@@ -1,7 +1,6 @@
 """The operator's part in the services: it starts the jobs and closes the billing periods."""
 
 import math
-from collections import Counter
 from collections.abc import Callable, Collection
 from typing import Any, Final
 
@@ -14,10 +13,13 @@ from veilgrid.deploy.service.bills import Archive
 from veilgrid.deploy.service.directory import Directory
 from veilgrid.deploy.service.jobs import SUM_TIMEOUT_S, JobHost, kind_of
 from veilgrid.deploy.service.messages import Job, SiteStatus, SumJob, job_id
+from veilgrid.deploy.service.status import DAY_SUMS, ENVELOPES, LIVE_SUMS, ServiceStatus
 from veilgrid.machine import Effect, NodeId, Send
 from veilgrid.mpc.session.coordinator import CommitteeReport, RoundCoordinator
 
 _LIVE_PERIOD_S: Final = 1.0
+_FAILURES_MAX: Final = 5
+"""Live sums count as failing after this many failures in a row."""
 
 
 class OperatorService(JobHost):
@@ -29,16 +31,17 @@ class OperatorService(JobHost):
         connected: Callable[[], Collection[NodeId]],
         clock: Callable[[], float],
         archive: Archive,
+        status: ServiceStatus | None = None,
     ) -> None:
-        super().__init__(directory, connected, clock)
+        super().__init__(directory, connected, clock, status)
         self._billing = OperatorBilling(self, archive)
         self._statuses: dict[NodeId, SiteStatus] = {}
         self._live_s = -math.inf
-        self._failures = 0
+        self._failures = self._live_failures = 0
         self._waiting_s: dict[tuple[str, int], float] = {}
 
     def on_message(self, sender: NodeId, message: Any) -> list[Effect]:
-        """Note the status of a site process."""
+        """Record the status of a site process."""
         if isinstance(message, SiteStatus) and self.directory.is_site(sender):
             self._statuses[sender] = message
         return []
@@ -46,13 +49,13 @@ class OperatorService(JobHost):
     def on_tick(self) -> list[Effect]:
         """Give up sums that take too long, and start the jobs that are due."""
         now_s, present = self.clock(), self.connected()
-        self._statuses = {node: one for node, one in self._statuses.items() if node in present}
+        self._statuses = {node: site for node, site in self._statuses.items() if node in present}
         for key, (job, _) in list(self.jobs.items()):
             if isinstance(job, SumJob):
                 limit_s = 2 * self.settings.deployment.patience_s if job.plan else SUM_TIMEOUT_S
                 if now_s - job.issued_s > limit_s:
                     del self.jobs[key]
-                    self._failures += 1
+                    self._record_outcome(job, "it has timed out")
         running, effects = {kind_of(job) for job, _ in self.jobs.values()}, list[Effect]()
         if "live" not in running and abs(now_s - self._live_s) >= _LIVE_PERIOD_S:
             self._live_s = now_s
@@ -60,6 +63,8 @@ class OperatorService(JobHost):
             effects += self._start_sum("", SUM_COUNT, sites)
         if "day" not in running:
             effects += self._start_day_sum(now_s)
+        if "envelope" not in running:
+            effects += self._start_envelopes()
         return effects + self._billing.on_tick(self._statuses, is_running="bill" in running)
 
     def on_outcome(self, job: Job, outcome: Any) -> list[Effect]:
@@ -67,16 +72,40 @@ class OperatorService(JobHost):
         if isinstance(job, BillJob):
             self._billing.on_outcome(job, outcome)
         if isinstance(outcome, CommitteeReport):
-            self._failures += isinstance(job, SumJob) and bool(outcome.stopped)
+            if isinstance(job, SumJob):
+                self._record_outcome(job, outcome.stopped)
             self.jobs.pop(job_id(job), None)
         return []
 
-    def _start_sum(self, plan: str, length: int, sites: list[NodeId]) -> list[Effect]:
+    def _record_outcome(self, job: SumJob, failure: str) -> None:
+        """Count a sum that has ended; ``failure`` is empty if it has finished."""
+        self._failures += bool(failure)
+        self.status.count_sum(is_finished=not failure)
+        if job.plan:
+            service = ENVELOPES if job.is_envelope else DAY_SUMS
+            self.status.set_warning(service, failure and f"{job.plan} has none: {failure}")
+            return
+        self._live_failures = self._live_failures + 1 if failure else 0
+        is_failing = self._live_failures >= _FAILURES_MAX
+        problem = f"at least {_FAILURES_MAX} in a row have failed; the last because {failure}"
+        self.status.set_failure(LIVE_SUMS, problem if is_failing else "")
+
+    def _start_sum(
+        self, plan: str, length: int, sites: list[NodeId], *, is_envelope: bool = False
+    ) -> list[Effect]:
         """Ask as few parties as the threshold needs; after each failure, ask other ones."""
         present = self.connected()
         parties = [party for party in self.directory.parties if party in present]
         count = 2 * self.directory.degree + 1
-        if len(parties) < count or len(sites) < self.settings.deployment.min_group_size:
+        is_wanted = len(sites) >= self.settings.deployment.min_group_size
+        if not plan and not is_wanted:
+            self.status.set_failure(LIVE_SUMS, "")
+        elif not plan and len(parties) < count:
+            self._live_failures += 1
+            if self._live_failures >= _FAILURES_MAX:
+                problem = f"only {len(parties)} parties are connected, but {count} are needed"
+                self.status.set_failure(LIVE_SUMS, problem)
+        if len(parties) < count or not is_wanted:
             return []
         chosen = [parties[(self._failures + n) % len(parties)] for n in range(count)]
         job = SumJob(
@@ -85,6 +114,7 @@ class OperatorService(JobHost):
             length=length,
             parties=tuple(chosen),
             sites=tuple(sorted(sites)),
+            is_envelope=is_envelope,
         )
         machine = RoundCoordinator(
             self.settings.node,
@@ -96,15 +126,34 @@ class OperatorService(JobHost):
         return [*(Send(node, job) for node in (*chosen, *sites)), *self.start(job, machine)]
 
     def _start_day_sum(self, now_s: float) -> list[Effect]:
-        """Each site contributes only once to a plan's sums, so wait for the others for a while."""
-        offers = Counter(pair for one in self._statuses.values() for pair in one.plans.items())
+        """Start a plan's sums once all of its members are ready, or after a timeout.
+
+        Each site contributes to them only once, so they cannot be repeated for a late one.
+        """
+        offers = {pair for status in self._statuses.values() for pair in status.plans.items()}
         self._waiting_s = {pair: self._waiting_s.get(pair, now_s) for pair in offers}
         for (plan, length), since_s in sorted(self._waiting_s.items()):
-            sites = [node for node, one in self._statuses.items() if one.plans.get(plan) == length]
+            sites = [
+                node for node, site in self._statuses.items() if site.plans.get(plan) == length
+            ]
             is_due = now_s - since_s > self.settings.deployment.patience_s
-            is_due |= len(sites) == len(self._statuses)
+            is_due |= set() < self.directory.planned_members(plan) <= set(sites)
             if plan and is_due and (effects := self._start_sum(plan, length, sites)):
                 for node in sites:
                     self._statuses[node] = replace(self._statuses[node], plans={})
+                return effects
+        return []
+
+    def _start_envelopes(self) -> list[Effect]:
+        """Start the computation of a plan's envelopes once all of its sites are ready."""
+        ready: dict[str, list[NodeId]] = {}
+        for node, status in self._statuses.items():
+            for plan in status.envelopes:
+                ready.setdefault(plan, []).append(node)
+        for plan, sites in sorted(ready.items()):
+            is_complete = self.directory.planned_sites(plan).keys() == set(sites)
+            if is_complete and (effects := self._start_sum(plan, 1, sites, is_envelope=True)):
+                for node in sites:
+                    self._statuses[node] = replace(self._statuses[node], envelopes=())
                 return effects
         return []

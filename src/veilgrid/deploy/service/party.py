@@ -4,16 +4,20 @@ from functools import partial
 from typing import Any, Final
 
 from veilgrid.billing.machines import PartyMachine
-from veilgrid.control.secure_sums import SumQuery, program_of
+from veilgrid.control.secure_envelopes import envelope_program
+from veilgrid.control.secure_sums import INPUT_SCALE, SumQuery, program_of
 from veilgrid.deploy.node.sealed_roles import box_key_of
 from veilgrid.deploy.service.bill_messages import BillJob
+from veilgrid.deploy.service.envelopes import envelope_query
 from veilgrid.deploy.service.jobs import JobHost
 from veilgrid.deploy.service.messages import Job, SumJob, SumResult, job_id
+from veilgrid.deploy.service.status import DAY_SUMS, ENVELOPES, LIVE_SUMS
 from veilgrid.machine import Effect, Machine, NodeId, Send
 from veilgrid.mpc import Enrolled
 from veilgrid.mpc.session.member import CommitteeMember
 from veilgrid.mpc.session.messages import Outcome
 from veilgrid.secret import SystemRandomness
+from veilgrid.tables.diagnostics import several
 
 _LIVE_INTAKE_S: Final = 1.0
 
@@ -27,30 +31,50 @@ class PartyService(JobHost):
             return []
         if isinstance(message, BillJob):
             return self.start(message, self._bill_machine(message))
-        is_asked = self.settings.node in message.parties
-        return self.start(message, self._sum_machine(message)) if is_asked else []
+        if self.settings.node not in message.parties:
+            return []
+        machine = self._sum_machine(message)
+        return [] if machine is None else self.start(message, machine)
 
     def on_outcome(self, job: Job, outcome: Any) -> list[Effect]:
-        """Send a finished sum to the sites, unless the group was too small."""
+        """Send a finished sum to the sites that count in it, unless the group was too small."""
         if not (isinstance(job, SumJob) and isinstance(outcome, Outcome)):
             return []
-        if outcome.kind != "finished" or outcome.result["values"] is None:
+        self.status.count_sum(is_finished=outcome.kind == "finished")
+        if outcome.kind != "finished":
             return []
-        result = SumResult(job_id(job), tuple(outcome.result["values"]))
-        return [Send(NodeId(site), result) for site in job.sites]
+        counted, rejected, values = (outcome.result[k] for k in ("counted", "rejected", "values"))
+        problem = f"{several(rejected)} sent values beyond member_power_max_kw, which do not count"
+        service = ENVELOPES if job.is_envelope else DAY_SUMS if job.plan else LIVE_SUMS
+        self.status.set_warning(service, problem if rejected else "")
+        if values is None:
+            return []
+        scale = 1 if job.is_envelope else INPUT_SCALE
+        result = SumResult(job_id(job), tuple(value / scale for value in values), len(counted))
+        return [Send(NodeId(site), result) for site in counted]
 
-    def _sum_machine(self, job: SumJob) -> Machine:
-        deployment = self.settings.deployment
-        query = SumQuery(
-            kind="total", shape=(job.length,), min_group_size=deployment.min_group_size
-        )
+    def _sum_machine(self, job: SumJob) -> Machine | None:
+        """Return the machine of a sum; None for envelopes that do not fit this party's bulletin."""
+        deployment, lengths = self.settings.deployment, dict.fromkeys(job.sites, job.length)
+        bounds = {site: self.input_bound(job, site) for site in job.sites}
+        if not job.is_envelope:
+            least = deployment.min_group_size
+            total = SumQuery(
+                kind="total", shape=(job.length,), min_group_size=least, input_bounds=bounds
+            )
+            program = partial(program_of, total)
+        elif query := envelope_query(self.directory, job.plan, bounds):
+            program = partial(envelope_program, query)
+            lengths = {site: len(buses) * query.bus_length for site, buses in query.buses.items()}
+        else:
+            return None
         intake_s = deployment.patience_s if job.plan else _LIVE_INTAKE_S
         return CommitteeMember(
             self.settings.node,
             self.sum_terms(job),
             self.directory.operator,
-            partial(program_of, query),
-            clients={site: Enrolled(self.directory.key(site), job.length) for site in job.sites},
+            program,
+            clients={site: Enrolled(self.directory.key(site), lengths[site]) for site in job.sites},
             box_key=box_key_of(self.signer),
             signer=self.signer,
             verify_keys=self.verify_keys(),

@@ -7,6 +7,7 @@ import logging
 import threading
 import time
 from collections.abc import Callable, Iterator
+from functools import partial
 from pathlib import Path
 from typing import Final
 
@@ -23,10 +24,10 @@ from veilgrid.deploy.service.party import PartyService
 from veilgrid.deploy.service.periods import agreed_rules
 from veilgrid.deploy.service.setpoint_file import SetpointFile
 from veilgrid.deploy.service.site import SiteService
+from veilgrid.deploy.service.status import ServiceStatus
 from veilgrid.deploy.settings import Settings
 from veilgrid.errors import VeilgridError
 from veilgrid.machine import NodeId
-from veilgrid.mpc.session.workload import warm_up
 from veilgrid.runtime.codec import Codec
 from veilgrid.runtime.link import Run
 from veilgrid.runtime.node import NodeProcess, until_fatal
@@ -34,14 +35,18 @@ from veilgrid.runtime.node import NodeProcess, until_fatal
 _POLL_S: Final = 1.0
 _RETRY_S: Final = 5.0
 _STOP_S: Final = 5.0
+_CONTROL, _LINKS, _DEVICES = "control", "service_links", "device_link"
 _log = logging.getLogger("veilgrid.node")
 
 
 @contextlib.contextmanager
-def running_services(settings: Settings, plans: Path, render: Render) -> Iterator[None]:
+def running_services(
+    settings: Settings, plans: Path, render: Render, publish: Callable[..., object] = dict
+) -> Iterator[None]:
     """Run the device link, the controller and the service links, as far as they are configured.
 
-    Bills go to ``plans/bills``, with the printable files that ``render`` returns.
+    Bills go to ``plans/bills``, with the printable files that ``render`` returns. ``publish``
+    receives the problems and counters of :class:`ServiceStatus`.
 
     Raises
     ------
@@ -49,26 +54,29 @@ def running_services(settings: Settings, plans: Path, render: Render) -> Iterato
         The billing rules or the broker's settings are invalid.
     """
     stopped, tasks = threading.Event(), dict[str, Callable[[], object]]()
-    role, controller = settings.me.role, None
+    role, controller, status = settings.me.role, None, ServiceStatus(publish)
     if settings.deployment.service_offset and role in ("operator", "party", "site"):
         agreed_rules(settings.deployment)
         if role == "site":
-            own = controller = Controller(settings, time.time)
-            tasks["real-time control"] = lambda: _control(settings, own, stopped)
+            controller = Controller(settings, time.time, status)
+            tasks[_CONTROL] = partial(_control, settings, controller, status, stopped)
         archive = Archive(plans / BILLS, render)
-        tasks["live sums and billing"] = lambda: asyncio.run(
-            until_fatal(_serve(settings, archive, controller, stopped))
+        tasks[_LINKS] = lambda: asyncio.run(
+            until_fatal(_serve(settings, archive, controller, status, stopped))
         )
     if role == "site" and (broker := settings.broker) is not None:
 
         def serve_devices() -> None:
             agreed, folder = AgreedPlans(settings, ()), reports_folder(settings)
             agent = DeviceAgent(agreed, folder, _log.info, agreed.signals, controller)
-            DeviceLink(broker, agent, settings.me.node).run(stopped.is_set)
+            report = partial(status.set_failure, _DEVICES)
+            DeviceLink(broker, agent, settings.me.node, report).run(stopped.is_set)
 
-        tasks["the device link"] = serve_devices
+        tasks[_DEVICES] = serve_devices
     threads = [
-        threading.Thread(target=_keep_running, args=(name, task, stopped), name=name, daemon=True)
+        threading.Thread(
+            target=_keep_running, args=(name, task, status, stopped), name=name, daemon=True
+        )
         for name, task in tasks.items()
     ]
     for thread in threads:
@@ -84,33 +92,41 @@ def running_services(settings: Settings, plans: Path, render: Render) -> Iterato
                 controller.history.save()
 
 
-def _keep_running(name: str, task: Callable[[], object], stopped: threading.Event) -> None:
+def _keep_running(
+    name: str, task: Callable[[], object], status: ServiceStatus, stopped: threading.Event
+) -> None:
     """Start a task again whenever it fails, so that no service takes planning down with it."""
-    last_problem = ""
     while not stopped.is_set():
         try:
             task()
         except Exception as error:  # noqa: BLE001 - the top level of a thread
-            if str(error) != last_problem:
-                last_problem = str(error)
-                is_bug = not isinstance(error, VeilgridError | OSError)
-                _log.error("%s: %s; trying again", name, error, exc_info=is_bug)
+            is_bug = not isinstance(error, VeilgridError | OSError)
+            status.set_failure(name, f"{error}; trying again", is_bug=is_bug)
             stopped.wait(_RETRY_S)
 
 
-def _control(settings: Settings, controller: Controller, stopped: threading.Event) -> None:
+def _control(
+    settings: Settings, controller: Controller, status: ServiceStatus, stopped: threading.Event
+) -> None:
     file = SetpointFile(settings)
     while not stopped.is_set():
         controller.changed.wait(_POLL_S)
         controller.changed.clear()
         controller.step()
         file.update(controller.setpoints(), time.time())
+        status.set_failure(_CONTROL, "")
 
 
 async def _serve(
-    settings: Settings, archive: Archive, controller: Controller | None, stopped: threading.Event
+    settings: Settings,
+    archive: Archive,
+    controller: Controller | None,
+    status: ServiceStatus,
+    stopped: threading.Event,
 ) -> int:
     if settings.me.role == "party":
+        from veilgrid.mpc.session.workload import warm_up
+
         warm_up()  # Compiling kernels must not count against the timeout of a sum.
     directory, peers = Directory(settings), set[NodeId]()
 
@@ -119,11 +135,11 @@ async def _serve(
 
     host: JobHost
     if controller is not None:
-        host = SiteService(directory, connected, time.time, archive, controller)
+        host = SiteService(directory, connected, time.time, archive, controller, status)
     elif settings.me.role == "operator":
-        host = OperatorService(directory, connected, time.time, archive)
+        host = OperatorService(directory, connected, time.time, archive, status)
     else:
-        host = PartyService(directory, connected, time.time)
+        host = PartyService(directory, connected, time.time, status)
     digest = hashlib.sha256(b"services" + directory.key(directory.operator)).digest()[:16]
     process = NodeProcess(
         settings.node,
@@ -142,6 +158,7 @@ async def _serve(
             process.listen(settings.listen_host, port)
         process.build()
         running = asyncio.create_task(process.run(()))
+        _log.info("%s is ready for live sums and billing", settings.node)
         while not stopped.is_set() and not running.done():
             directory.refresh()
             if directory.peers() != current:
@@ -153,6 +170,8 @@ async def _serve(
                 version = certificate.read_bytes()
                 process.rotate()
             await asyncio.wait({running}, timeout=_POLL_S)
+            if not running.done():
+                status.set_failure(_LINKS, "")
     finally:
         try:
             if running is not None:

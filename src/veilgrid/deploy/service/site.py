@@ -12,7 +12,7 @@ from msgspec.structs import replace
 
 from veilgrid.billing.machines import member_machine
 from veilgrid.billing.verification import verify_statement
-from veilgrid.control.secure_sums import INPUT_SCALE, encode_input
+from veilgrid.control.secure_sums import encode_input
 from veilgrid.deploy.node.sealed_roles import box_of
 from veilgrid.deploy.service.bill_messages import BillJob, Delivery
 from veilgrid.deploy.service.bills import (
@@ -28,6 +28,7 @@ from veilgrid.deploy.service.directory import Directory
 from veilgrid.deploy.service.jobs import JobHost
 from veilgrid.deploy.service.messages import SiteStatus, SumJob, SumResult, job_id
 from veilgrid.deploy.service.periods import ended_periods, objection, period_of_terms
+from veilgrid.deploy.service.status import ServiceStatus
 from veilgrid.errors import SetupError, VeilgridError
 from veilgrid.machine import Effect, NodeId, Send
 from veilgrid.mpc import Submission
@@ -54,36 +55,43 @@ class SiteService(JobHost):
         clock: Callable[[], float],
         archive: Archive,
         controller: Controller,
+        status: ServiceStatus | None = None,
     ) -> None:
-        super().__init__(directory, connected, clock)
+        super().__init__(directory, connected, clock, status)
         self._archive, self._controller = archive, controller
         self._records = PeriodRecords(self.settings)
-        self._pending: dict[bytes, tuple[Summand, dict[NodeId, tuple[float, ...]]]] = {}
+        self._pending: dict[bytes, tuple[Summand, dict[NodeId, SumResult]]] = {}
         self._versions: dict[str, float] = {}
         self._status_s = self._scan_s = -math.inf
         self._complete: tuple[str, ...] = ()
-        self._complaint = ""
+        self._reported = SiteStatus()
 
     def on_tick(self) -> list[Effect]:
-        """Tell the operator what this process can take part in."""
+        """Report to the operator which jobs this process is ready for."""
         now_s = self.clock()
         if abs(now_s - self._scan_s) >= _SCAN_S:
             self._scan_s = now_s
             periods = ended_periods(self.directory, now_s)
-            self._versions = {one.label: readings_version(self.settings, one) for one in periods}
-            self._complete = tuple(one.label for one in periods if is_complete(self.settings, one))
-        if abs(now_s - self._status_s) < _STATUS_S:
-            return []
-        self._status_s, records = now_s, self._records.by_label
+            self._versions = {
+                period.label: readings_version(self.settings, period) for period in periods
+            }
+            self._complete = tuple(
+                period.label for period in periods if is_complete(self.settings, period)
+            )
+        records = self._records.by_label
         status = SiteStatus(
             is_live=self._controller.live_summand() is not None,
             plans=self._controller.unsummed_plans(),
+            envelopes=self._controller.plans_without_envelopes(),
             readings=self._versions,
             complete=self._complete,
             statements={
                 label: records[label].stored if label in records else 0 for label in self._versions
             },
         )
+        if status == self._reported and abs(now_s - self._status_s) < _STATUS_S:
+            return []
+        self._reported, self._status_s = status, now_s
         return [Send(self.directory.operator, status)]
 
     def on_message(self, sender: NodeId, message: Any) -> list[Effect]:
@@ -98,33 +106,38 @@ class SiteService(JobHost):
             elif isinstance(message, BillJob) and self.accepts(sender, message):
                 return self._on_bill(message)
         except (VeilgridError, OSError) as error:
-            self._complain(str(error))
+            is_sum = isinstance(message, SumJob | SumResult)
+            self.status.set_failure("sums" if is_sum else "billing", str(error))
         return []
-
-    def _complain(self, problem: str) -> None:
-        if problem != self._complaint:
-            self._complaint = problem
-            _log.error("%s", problem)
 
     def _on_sum(self, job: SumJob) -> list[Effect]:
         controller, terms = self._controller, self.sum_terms(job)
-        summand = controller.take_day_summand(job.plan) if job.plan else controller.live_summand()
-        if summand is None or summand.values.size != job.length:
+        if job.is_envelope:
+            summand = controller.take_envelope_summand(job.plan)
+        elif job.plan:
+            summand = controller.take_day_summand(job.plan)
+        else:
+            summand = controller.live_summand()
+        if summand is None or not (job.is_envelope or summand.values.size == job.length):
             return []
-        inputs = [encode_input(summand.values)]
+        encoded, bound = encode_input(summand.values), self.input_bound(job, self.settings.node)
+        problem = "this process's input to a sum exceeds what member_power_max_kw allows"
+        self.status.set_warning("power_limit", problem if np.abs(encoded).max() > bound else "")
+        # An input that is cut off would make envelopes unsafe, so the parties get to reject it.
+        inputs = [encoded if job.is_envelope else encoded.clip(-bound, bound)]
 
         def submissions(call: Call, session: bytes) -> list[Submission]:
             """Answer only the first call: sums of one input in two groups could reveal it."""
             if not inputs:
                 return []
             keys = [box_of(self.directory.key(party)) for party in terms.names(call.members)]
-            own: dict[str, Any] = {"signer": self.signer, "randomness": SystemRandomness()}
+            secrets: dict[str, Any] = {"signer": self.signer, "randomness": SystemRandomness()}
             node, values = self.settings.node, inputs.pop()
-            return [submit(session, node, values, degree=call.degree, box_keys=keys, **own)]
+            return [submit(session, node, values, degree=call.degree, box_keys=keys, **secrets)]
 
         gateway = Gateway(terms, self.directory.operator, submissions, self.verify_keys())
         effects = self.start(job, gateway)
-        self._pending = {key: one for key, one in self._pending.items() if key in self.jobs}
+        self._pending = {key: pending for key, pending in self._pending.items() if key in self.jobs}
         self._pending[job_id(job)] = summand, {}
         return effects
 
@@ -133,13 +146,15 @@ class SiteService(JobHost):
         if result.job not in self._pending or sender not in self.directory.parties:
             return
         summand, reports = self._pending[result.job]
-        reports[sender] = result.values
-        values, count = Counter(reports.values()).most_common(1)[0]
-        if count > self.directory.degree and len(values) == summand.values.size:
+        reports[sender] = result
+        agreed, count = Counter(reports.values()).most_common(1)[0]
+        if count > self.directory.degree and len(agreed.values) == math.prod(summand.result_shape):
             del self._pending[result.job]
-            summand.on_sum(np.reshape(values, summand.values.shape) / INPUT_SCALE)
+            summand.on_sum(np.reshape(agreed.values, summand.result_shape), agreed.contributors)
+            self.status.count_sum(is_finished=True)
+            self.status.set_failure("sums", "")
 
-    def _agreed(self, job: BillJob) -> tuple[str, PeriodRecord]:
+    def _accept_terms(self, job: BillJob) -> tuple[str, PeriodRecord]:
         """Return the label and the record of a period, whose first valid terms are final.
 
         Raises
@@ -161,7 +176,7 @@ class SiteService(JobHost):
         return label, self._records.by_label[label]
 
     def _on_bill(self, job: BillJob) -> list[Effect]:
-        self._agreed(job)
+        self._accept_terms(job)
         self._controller.history.save()
         notes = Notes()
         readings = own_readings(self.directory, job, notes)
@@ -174,23 +189,27 @@ class SiteService(JobHost):
 
     def _on_delivery(self, delivery: Delivery) -> None:
         """Store the next revision of the statements if the parties have signed their totals."""
-        terms, (label, record) = delivery.job.terms, self._agreed(delivery.job)
+        terms, (label, record) = delivery.job.terms, self._accept_terms(delivery.job)
         if delivery.revision != record.stored:
             return
-        own = [name for name, one in record.job.accounts.items() if one.node == self.settings.node]
+        expected = [
+            name
+            for name, account in record.job.accounts.items()
+            if account.node == self.settings.node
+        ]
         problems = [
             problem
             for statement in delivery.statements
             for problem in verify_statement(statement, record.job.terms).problems
         ]
         members = sorted(statement.member for statement in delivery.statements)
-        if members != sorted(own):
+        if members != sorted(expected):
             problems.append("it is for other members")
         if not all(_NUMBER.fullmatch(statement.number) for statement in delivery.statements):
             problems.append("its number is malformed")
         if problems:
-            self._complain(f"the statement of {terms.period()} is rejected: {problems[0]}")
-            return
+            raise SetupError(f"the statement of {terms.period()} is rejected: {problems[0]}")
         folder = self._archive.store(delivery)
         self._records.save(label, replace(record, stored=record.stored + 1))
+        self.status.set_failure("billing", "")
         _log.info("the statement of %s is in %s", terms.period(), folder)

@@ -1,0 +1,116 @@
+"""The positions of all operating envelopes as one secure computation, for deployments.
+
+It joins the two steps that a backtest takes through an aggregator: the reserve for the errors that
+no site can control, and the search along the sites' paths. The plan has no margins of its own.
+"""
+
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+from typing import Any, Final
+
+import numpy as np
+
+from veilgrid.control.envelope import (
+    EXPORT,
+    IMPORT,
+    directed_rows,
+    error_margins,
+    error_weights,
+    narrow,
+)
+from veilgrid.control.secure_sums import (
+    accept_inputs,
+    encode_bounds,
+    encode_weights,
+    open_furthest,
+    open_squares,
+)
+from veilgrid.control.sums import PATH_STEPS
+from veilgrid.grid.lindistflow import Limits
+from veilgrid.grid.network import Floats
+from veilgrid.mpc import Engine, Mailbox, Program, Steps
+
+KNOTS: Final = 4
+"""The number of knots in each of the :func:`~veilgrid.control.envelope.site_paths`."""
+
+
+@dataclass(frozen=True, kw_only=True)
+class EnvelopeQuery:
+    """The public description of the computation.
+
+    Attributes
+    ----------
+    buses
+        The bus indices of each client, in the order of its input.
+    input_bounds
+        By client, the largest magnitude of an element, in fixed point.
+    base_mva
+        The base of ``limits``. Inputs are in MW.
+    block, sample_count
+        Errors are pooled in blocks of this many intervals, with this many samples in each interval.
+    """
+
+    limits: Limits
+    buses: Mapping[str, Sequence[int]]
+    input_bounds: Mapping[str, int]
+    base_mva: float
+    interval_count: int
+    block: int
+    sample_count: int
+
+    @property
+    def error_length(self) -> int:
+        """The number of error samples in the input of one bus."""
+        return 2 * -(-self.interval_count // self.block) * self.block * self.sample_count
+
+    @property
+    def bus_length(self) -> int:
+        """The length of the input of one bus."""
+        return self.error_length + 4 * KNOTS * self.interval_count
+
+
+def envelope_input(errors: Floats, paths: Floats) -> Floats:
+    """Join a site's pooled errors, which already include the safety factor, and its paths."""
+    return np.concatenate([errors.ravel(), paths.ravel()])
+
+
+def envelope_program(query: EnvelopeQuery, mailbox: Mailbox) -> Program:
+    """Return one party's program.
+
+    The ``values`` of its result are the positions for import and export, (2, interval), flattened.
+    They are None unless every client counts, because a missing load would make the envelopes
+    unsafe.
+    """
+
+    def program(mpc: Engine) -> Steps[dict[str, Any]]:
+        names, count = list(query.buses), query.interval_count
+        vectors, rejected = yield from accept_inputs(mpc, mailbox, query.input_bounds, len(names))
+        result = {"counted": list(vectors), "rejected": rejected}
+        if len(vectors) < len(names):
+            return result | {"values": None}
+        buses = [bus for name in names for bus in query.buses[name]]
+        inputs = [
+            vectors[name][start : start + query.bus_length]
+            for name in names
+            for start in range(0, len(vectors[name]), query.bus_length)
+        ]
+        weights, scale = encode_weights(error_weights(query.limits)[:, buses] / query.base_mva)
+        pooled, errors = query.block * query.sample_count, slice(query.error_length)
+        squares = yield from open_squares(mpc, [part[errors] for part in inputs], weights, pooled)
+        spread = np.sqrt(np.array(squares, float).reshape(len(weights), -1) / pooled) / scale
+        limits = narrow(query.limits, error_margins(query.limits, spread, query.block, count))
+        positions: list[float] = []
+        for direction in (IMPORT, EXPORT):
+            rows, bounds = directed_rows(limits, direction, count)
+            if not len(bounds):
+                positions += [KNOTS - 1.0] * count
+                continue
+            start = query.error_length + direction * 2 * KNOTS * count
+            paths = [part[start : start + 2 * KNOTS * count] for part in inputs]
+            weights, scale = encode_weights(rows[:, buses] / query.base_mva)
+            fixed = encode_bounds(bounds, scale, len(buses))
+            steps = yield from open_furthest(mpc, paths, weights, KNOTS, fixed)
+            positions += [step / PATH_STEPS for step in steps]
+        return result | {"values": positions}
+
+    return program

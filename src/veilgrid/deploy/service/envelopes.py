@@ -1,0 +1,99 @@
+"""Operating envelopes in a deployment: the parties' query, and a site's input and result."""
+
+import json
+from collections.abc import Mapping
+from typing import Final
+
+import numpy as np
+
+from veilgrid.control.envelope import (
+    Envelope,
+    error_contribution,
+    safety_factor,
+    site_envelope,
+    site_paths,
+    uncontrollable_errors,
+)
+from veilgrid.control.secure_envelopes import EnvelopeQuery, envelope_input
+from veilgrid.deploy.daily.bulletin import Bulletin
+from veilgrid.deploy.daily.store import load_record
+from veilgrid.deploy.devices.site_signals import envelope_path
+from veilgrid.deploy.service.directory import Directory
+from veilgrid.deploy.service.planned_day import PlannedDay, PlannedSite
+from veilgrid.deploy.settings import Settings
+from veilgrid.files import PRIVATE_FILE, PRIVATE_FOLDER, write_file
+from veilgrid.forecast.profiles import HISTORY_DAYS
+from veilgrid.grid.network import Floats
+from veilgrid.sealed.register_file import Registered
+
+_HISTORY_DAYS_MIN: Final = 3
+
+
+def envelope_query(
+    directory: Directory, slug: str, input_bounds: Mapping[str, int]
+) -> EnvelopeQuery | None:
+    """Return the query of a planning run from its bulletin; None for other clients than its sites.
+
+    ``input_bounds`` are in fixed point of MW, by site process.
+    """
+    sites, deployment = directory.planned_sites(slug), directory.settings.deployment
+    members = directory.planned_members(slug)
+    if not deployment.risk or sites.keys() != input_bounds.keys():
+        return None
+    bulletin = load_record(directory.settings, slug, Bulletin)
+    if bulletin is None or len(members) < deployment.min_group_size:
+        return None
+    register, horizon = Registered.read(bulletin.register, slug), bulletin.inputs.horizon
+    limits = register.public.register.limits
+    return EnvelopeQuery(
+        limits=limits,
+        buses={node: [*map(register.buses.index, sorted(sites[node]))] for node in sorted(sites)},
+        input_bounds=input_bounds,
+        base_mva=register.base_mva,
+        interval_count=horizon.interval_count,
+        block=_block_length(horizon.hours),
+        sample_count=HISTORY_DAYS,
+    )
+
+
+def envelope_summand(day: PlannedDay, risk: float) -> Floats:
+    """Return the input of a process's sites, in the order of their names, in MW."""
+    inputs = []
+    for _, site in sorted(day.sites.items()):
+        firm = uncontrollable_errors(site.model, site.load_errors, site.load_errors - site.errors)
+        errors = error_contribution(firm, site.reactive_errors, _block_length(day.hours))
+        inputs.append(envelope_input(_factor(site, risk) * errors, _paths(site, risk)))
+    return day.unit_kw / 1e3 * np.concatenate(inputs)
+
+
+def derive_envelopes(day: PlannedDay, risk: float, positions: Floats) -> dict[str, Envelope]:
+    """Return each site's envelope, per-unit, from the public positions (2, interval)."""
+    return {
+        bus: site_envelope(_paths(site, risk), (positions[0], positions[1]))
+        for bus, site in day.sites.items()
+    }
+
+
+def save_envelopes(settings: Settings, day: PlannedDay) -> None:
+    """Store a day's envelopes in kW; an empty file records that the process has contributed."""
+    path = envelope_path(settings.state_folder, day.slug)
+    limits_kw = {
+        bus: (day.unit_kw * np.array(pair)).tolist() for bus, pair in day.envelopes.items()
+    }
+    path.parent.mkdir(parents=True, exist_ok=True, mode=PRIVATE_FOLDER)
+    write_file(path, json.dumps(limits_kw), mode=PRIVATE_FILE)
+
+
+def _block_length(hours: float) -> int:
+    """Return the number of intervals in an hour, over which errors are pooled."""
+    return max(int(1.0 / hours + 1e-9), 1)
+
+
+def _factor(site: PlannedSite, risk: float) -> float:
+    """Return the safety factor for the days of a site's history, which its samples repeat."""
+    day_count = np.median([len(np.unique(samples)) for samples in site.errors.T])
+    return safety_factor(risk, max(int(day_count), _HISTORY_DAYS_MIN))
+
+
+def _paths(site: PlannedSite, risk: float) -> Floats:
+    return site_paths(site.model, site.plan, site.errors, _factor(site, risk))
