@@ -63,9 +63,11 @@ def test_from_a_plan_to_a_broker_and_into_the_next_plan(port: int, tmp_path: Pat
     planned = _veilgrid("run", "today", "--scheme", "alone", "--out", "run", where=tmp_path)
     assert (tmp_path / "run").is_dir(), planned.stderr
 
-    heard: queue.Queue[tuple[str, bytes]] = queue.Queue()
+    messages: queue.Queue[tuple[str, bytes]] = queue.Queue()
     client = mqtt.Client(CallbackAPIVersion.VERSION2)
-    client.on_message = lambda _client, _data, one: heard.put((one.topic, bytes(one.payload)))
+    client.on_message = lambda _client, _data, entry: messages.put(
+        (entry.topic, bytes(entry.payload))
+    )
     client.connect("127.0.0.1", port)
     client.subscribe([("veilgrid/#", 1), ("homeassistant/#", 1)])
     client.loop_start()
@@ -80,7 +82,7 @@ def test_from_a_plan_to_a_broker_and_into_the_next_plan(port: int, tmp_path: Pat
 
         def wait_for(topic: str) -> bytes:
             while topic not in seen:
-                name, payload = heard.get(timeout=60)
+                name, payload = messages.get(timeout=60)
                 seen[name] = payload
             return seen.pop(topic)
 
@@ -106,11 +108,11 @@ def test_from_a_plan_to_a_broker_and_into_the_next_plan(port: int, tmp_path: Pat
     assert "432.1 kWh that devices reported" in " ".join(json.loads(again.stdout)["remarks"])
 
 
-def test_a_missing_broker_is_said(tmp_path: Path) -> None:
+def test_a_missing_broker_is_reported(tmp_path: Path) -> None:
     assert _veilgrid("run", "six-bus", "--scheme", "alone", "--out", "run", where=tmp_path)
-    with socket.socket() as taken:
-        taken.bind(("127.0.0.1", 0))  # bound, not listening: nobody answers
-        where = f"127.0.0.1:{taken.getsockname()[1]}"
+    with socket.socket() as unused:
+        unused.bind(("127.0.0.1", 0))  # bound, not listening: nobody answers
+        where = f"127.0.0.1:{unused.getsockname()[1]}"
         done = _veilgrid("devices", "run", "--mqtt", where, "--once", where=tmp_path)
     assert done.returncode == 4
     assert f"no broker answers at {where}" in done.stderr
