@@ -34,6 +34,9 @@ def test_a_street_plans_controls_and_bills_without_an_administrator(tmp_path: Pa
     street = Street(tmp_path, TWO_DAYS)
     with street.running():
         street.run()
+        health = street.health("operator")
+        assert health["sums"]["finished"] >= 24 + 23
+        assert not health["service_failures"]
         metered = street.metered_cost(0) + street.metered_cost(1)
         assert street.billed_cost(0) + street.billed_cost(1) == pytest.approx(metered, abs=0.2)
 

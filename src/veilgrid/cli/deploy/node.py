@@ -96,7 +96,7 @@ def node(
             from veilgrid.report.statements import render_files
 
             plans = out or settings.deployment_path.parent / "plans"
-            stack.enter_context(running_services(settings, plans, render_files))
+            stack.enter_context(running_services(settings, plans, render_files, board.update))
         if settings.deployment.closes:
             days = EveryDay(
                 lambda: read_settings(config),
@@ -172,6 +172,10 @@ def _health(address: str, as_json: bool) -> int:
             click.echo(f"  - {reason}")
         for site, reason in status.get("left_out", {}).items():
             click.echo(f"  - site {site} is left out: {reason}")
+        for service, problem in status.get("service_failures", {}).items():
+            click.echo(f"  - {service} has failed: {problem}")
+        for service, problem in status.get("service_warnings", {}).items():
+            click.echo(f"  - warning about {service}: {problem}")
         for warning in status.get("warnings", ()):
             click.echo(f"  - warning: {warning}")
     return 0 if is_healthy else 1

@@ -114,7 +114,10 @@ class BulletinService:
         base = Registered.read(settings.register_octets(), str(settings.register_path))
         sites = [site for declaration in declarations for site in declaration.sites]
         typical = open_scenario(settings.deployment_path.parent / PUBLIC)
-        register = build_register(typical, base, inputs, sites).octets()
+        processes = announced_deployment(settings, inputs).process
+        absent = [bus for entry in processes if entry.node in left_out for bus in entry.buses]
+        reserve_kw = dict.fromkeys(absent, settings.deployment.absent_reserve_kw)
+        register = build_register(typical, base, inputs, sites, reserve_kw).octets()
         bulletin = Bulletin(inputs=inputs, register=register, left_out=left_out)
         save_record(settings, turn.slug, bulletin)
         return bulletin

@@ -1,13 +1,14 @@
 """Build the register of a planning run from the public inputs and the members' declarations."""
 
 import math
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from dataclasses import fields, replace
 from typing import Any, Final
 
 import numpy as np
 from scipy import sparse
 
+from veilgrid.control.envelope import absence_margins, narrow
 from veilgrid.coordination.public.public_day import PublicDay
 from veilgrid.coordination.public.sparsity import Shape
 from veilgrid.deploy.daily.bulletin import DayInputs, Declaration, DeclaredSite
@@ -88,12 +89,17 @@ def shape_of(site: DeclaredSite, interval_count: int) -> Shape:
 
 
 def build_register(
-    typical: Scenario, base: Registered, inputs: DayInputs, sites: Sequence[DeclaredSite]
+    typical: Scenario,
+    base: Registered,
+    inputs: DayInputs,
+    sites: Sequence[DeclaredSite],
+    reserve_kw: Mapping[str, float] | None = None,
 ) -> Registered:
     """Return the register of a run; a bus without a declaration has no devices in it.
 
     ADMM penalties depend only on each site's range of power, so a generator with that range stands
-    in for the site's devices, which the operator does not know.
+    in for the site's devices, which the operator does not know. The network limits keep room for
+    an import or export of ``reserve_kw`` at the buses whose demand is unknown.
     """
     stand_ins = tuple(
         Generator(name=site.name, bus=BusId(site.name), p_max_mw=site.range_mw)
@@ -112,6 +118,10 @@ def build_register(
     if narrower.any():
         low, high, rating = limits.correction or np.zeros((3, *narrower.shape))
         limits = replace(limits, correction=Correction(low, high, rating + narrower))
+    unknown_kw = np.array([(reserve_kw or {}).get(bus.name, 0.0) for bus in network.buses])
+    if unknown_kw.any():
+        margins = absence_margins(limits, unknown_kw / (1e3 * network.base_mva))
+        limits = narrow(limits, margins).by_interval(day.interval_count)
     public = PublicDay.of(day, limits)
     declared = {site.name: shape_of(site, day.interval_count) for site in sites}
     shapes = tuple(declared.get(shape.name, shape) for shape in public.shapes)

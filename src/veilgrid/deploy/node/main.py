@@ -1,6 +1,7 @@
 """The main loop of ``veilgrid node``: plan one day, or one day after another [deploy 3]."""
 
 import contextlib
+import gc
 import itertools
 import json
 import logging
@@ -223,6 +224,8 @@ class EveryDay:
         for planned in itertools.count(1):
             run = self._read().deployment.run
             code = self._plan(turn)
+            gc.unfreeze()  # Each run freezes its objects, whose cycles would otherwise pile up.
+            gc.collect()
             worst = max(worst, code)
             if code == EXIT_BUG or planned == self._rehearsals:
                 return worst

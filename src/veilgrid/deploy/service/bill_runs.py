@@ -236,8 +236,9 @@ class OperatorBilling:
         previous = self._statuses.get(period.label)
         if previous is not None and (previous.state, previous.detail) == (state, detail):
             return
-        if state == "failed":
-            _log.error("billing the period from %s has failed: %s", period.label, detail)
+        if state != "running":
+            problem = detail if state == "failed" else ""
+            self._host.status.set_failure(f"billing_{period.label}", problem)
         last_day = str(period.end - timedelta(1))
         previous = previous or RunStatus(first_day=period.label, last_day=last_day, state=state)
         self._statuses[period.label] = replace(
