@@ -1,15 +1,19 @@
-"""Bill a synthetic month on shares and print what it costs a party.
+"""Bill a synthetic month on shares and print the wall time and the resources of each process.
 
-Usage: python -m tests.support.billing_month KEY MEMBERS
+Usage: python -m tests.support.billing_month KEY MEMBERS [--round-trip-ms 20]
 """
 
-import sys
+import argparse
+import time
+from contextlib import nullcontext
 
 import numpy as np
 
 from tests.support.billing_oracle import as_array, community_terms
 from veilgrid.billing.run_local import run_on_shares
+from veilgrid.billing.sharing import KEYS
 from veilgrid.billing.totals import compute_totals
+from veilgrid.runtime.supervisor.wiring import Relays
 
 
 def synthetic_month(members, days=31):
@@ -22,18 +26,28 @@ def synthetic_month(members, days=31):
     return (load - size[:, None] * sun).round(3)
 
 
-def main(key, members):
+def main(key, members, round_trip_ms):
     terms, readings = community_terms(synthetic_month(members), key)
-    run = run_on_shares(terms, readings, None, 3)
+    started_s = time.perf_counter()
+    with Relays(round_trip_ms / 2000) if round_trip_ms else nullcontext() as wiring:
+        run = run_on_shares(terms, readings, None, 3, wiring=wiring)
+    wall_s = time.perf_counter() - started_s
     error = np.abs(as_array(run.result.totals) - as_array(compute_totals(terms, readings))).max()
-    parties = [process for process in run.processes if process.node.startswith("party")]
     print(
-        f"{key}, {members} members: {max(p.processor_seconds for p in parties):.1f} CPU s, "
-        f"{max(p.peak_memory_octets for p in parties) / 1e6:.0f} MB peak and "
-        f"{max(p.octets_sent for p in parties) / 1e6:.0f} MB sent per party; "
-        f"{max(p.seconds for p in parties):.0f} s elapsed; largest error {error:.0e}"
+        f"{key}, {members} members, {round_trip_ms:g} ms round trip: {wall_s:.1f} s wall time with "
+        f"the start of the processes, {max(p.seconds for p in run.processes):.1f} s without; "
+        f"largest error {error:.0e}"
     )
+    for process in run.processes:
+        print(
+            f"  {process.node}: {process.peak_memory_octets / 1e6:.0f} MB peak memory, "
+            f"{process.processor_seconds:.1f} CPU s, {process.octets_sent / 1e6:.0f} MB sent"
+        )
 
 
 if __name__ == "__main__":
-    main(sys.argv[1], int(sys.argv[2]))
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("key", choices=KEYS)
+    parser.add_argument("members", type=int)
+    parser.add_argument("--round-trip-ms", type=float, default=0.0, help="Delay on every link.")
+    main(**vars(parser.parse_args()))

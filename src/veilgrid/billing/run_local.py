@@ -32,6 +32,7 @@ from veilgrid.runtime.supervisor.supervisor import (
     ProcessSpec,
     run_machines,
 )
+from veilgrid.runtime.supervisor.wiring import Wiring
 from veilgrid.secret import Randomness, Secret, SeededRandomness, SystemRandomness
 from veilgrid.signature import Signer
 
@@ -42,7 +43,7 @@ _RUN_S: Final = 3600
 
 
 class RoleArguments(msgspec.Struct, frozen=True):
-    """What one process is given: the public terms, its own keys, and only its own readings."""
+    """The input of one process: the public terms, its own keys, and only its own readings."""
 
     terms: BillingTerms
     roster: Roster
@@ -69,7 +70,7 @@ def build_role(
 ) -> Machine:
     """Build the machine of one role. The process supervisor calls this factory."""
     terms, roster = arguments.terms, arguments.roster
-    own: dict[str, Any] = {
+    common: dict[str, Any] = {
         "signer": Signer(Secret(arguments.signing_key)),
         "randomness": randomness,
     }
@@ -79,15 +80,15 @@ def build_role(
             for member, (data, estimated) in arguments.readings.items()
         }
         missing = [member.name for member in terms.members if member.name not in readings]
-        return member_machine(terms, roster, readings, missing=missing, **own)
-    own["records"] = records
+        return member_machine(terms, roster, readings, missing=missing, **common)
+    common["records"] = records
     if me == OPERATOR:
         substation = None if arguments.substation is None else np.frombuffer(arguments.substation)
-        return OperatorMachine(terms, roster, substation, run_s=_RUN_S, **own)
+        return OperatorMachine(terms, roster, substation, run_s=_RUN_S, **common)
     if not randomness.is_deterministic:
         warm_up()  # Compiling kernels must not count against the timeout of a message.
     box_key = Secret(arguments.box_key)
-    return PartyMachine(me, terms, roster, box_key=box_key, trusted_nodes=[MEMBERS], **own)
+    return PartyMachine(me, terms, roster, box_key=box_key, trusted_nodes=[MEMBERS], **common)
 
 
 def assign_roles(
@@ -114,8 +115,8 @@ def assign_roles(
         intake_s=600,
     )
     series = {
-        member: (np.asarray(one.net_kwh, np.float64).tobytes(), one.estimated_intervals)
-        for member, one in readings.items()
+        member: (np.asarray(values.net_kwh, np.float64).tobytes(), values.estimated_intervals)
+        for member, values in readings.items()
     }
     meter = None if substation_kwh is None else np.asarray(substation_kwh, np.float64).tobytes()
     return {
@@ -161,8 +162,11 @@ def run_on_shares(
     substation_kwh: Floats | None,
     party_count: int,
     seed: int | None = None,
+    wiring: Wiring | None = None,
 ) -> LocalRun:
     """Compute the totals with local processes, or reproducibly in memory if a seed is given.
+
+    ``wiring`` emulates a network between the processes.
 
     Raises
     ------
@@ -172,10 +176,12 @@ def run_on_shares(
     randomness = SystemRandomness() if seed is None else SeededRandomness(seed)
     roles = assign_roles(terms, readings, substation_kwh, party_count, randomness)
     if seed is None:
-        with Deployment(process_specs(roles)) as deployment:
+        with Deployment(process_specs(roles), wiring=wiring) as deployment:
             processes = run_to_end(deployment, roles[OPERATOR].roster.parties)
     else:
-        machines = {node: build_role(node, own, (), randomness) for node, own in roles.items()}
+        machines = {
+            node: build_role(node, arguments, (), randomness) for node, arguments in roles.items()
+        }
         processes = run_machines(machines, codecs={node: Codec(Message) for node in machines})
     return LocalRun(roles[OPERATOR].terms, opened_result(processes), processes)
 
