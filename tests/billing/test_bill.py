@@ -96,7 +96,7 @@ def test_cents_add_up_to_the_bill_of_the_community(key):
         cents = np.array([statement.total_cents for statement in statements])
         assert np.abs(cents - 100 * (grid + 0.12 * (totals[2] - totals[3]))).max() < 1
         assert abs(cents.sum() - 100 * grid.sum()) <= 0.501
-        assert cents.tolist() == [sum(line.cents for line in one.lines) for one in statements]
+        assert cents.tolist() == [sum(line.cents for line in item.lines) for item in statements]
 
 
 def test_a_closed_period_never_changes_and_late_readings_give_a_correction(tmp_path):
@@ -107,7 +107,7 @@ def test_a_closed_period_never_changes_and_late_readings_give_a_correction(tmp_p
     correction = save_bill(bill_of(june()), tmp_path)
     assert {path: path.read_bytes() for path in closed} == closed
     assert correction.folder == tmp_path / "2026-06" / "correction-1"
-    billed = [one.members["due"].to_numpy() for one in (first.bill, correction.bill)]
+    billed = [item.members["due"].to_numpy() for item in (first.bill, correction.bill)]
     assert sum(billed) == pytest.approx(bill_of(june()).members["total"].to_numpy())
     again = save_bill(bill_of(june()), tmp_path)
     assert (again.is_new, again.folder) == (False, correction.folder)
@@ -194,12 +194,15 @@ def test_bad_input_is_rejected_with_its_cause(frame, options, message):
 def test_a_member_verifies_its_statement(files, tmp_path):
     options = ["--community-price", PRICE, "--to", "2026-06-01", "--parties", 3, "--seed", 1]
     invoke(bill_command, *files, *options, "--out", tmp_path)
-    path, own = tmp_path / "2026-06-01/statements/2026-06-01-002_ben.json", tmp_path / "my_kwh.csv"
-    june()["ben"].rename("meter").to_csv(own, index_label="time")
-    code, result = invoke(verify, path, "--readings", own, "--json")
+    path, readings_path = (
+        tmp_path / "2026-06-01/statements/2026-06-01-002_ben.json",
+        tmp_path / "my_kwh.csv",
+    )
+    june()["ben"].rename("meter").to_csv(readings_path, index_label="time")
+    code, result = invoke(verify, path, "--readings", readings_path, "--json")
     assert (code, len(result["confirmed"])) == (0, 3)
-    june()["anna"].rename("meter").to_csv(own, index_label="time")
-    code, text = invoke(verify, path, "--readings", own)
+    june()["anna"].rename("meter").to_csv(readings_path, index_label="time")
+    code, text = invoke(verify, path, "--readings", readings_path)
     assert code == 1
     assert "your readings give 1.000000" in text
     statement = json.loads(path.read_text())

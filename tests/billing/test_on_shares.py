@@ -65,7 +65,7 @@ def test_missing_and_invalid_members_are_estimated_and_the_substation_is_reconci
     totals = run.result.totals
     assert totals.missing == {"m1": "missing", "m2": "out of range", "m3": "out of range"}
     np.testing.assert_allclose(as_array(totals), as_array(expected), atol=1.1e-6, rtol=0)
-    assert [one.estimated_intervals for one in totals.members] == [0, 12, 12, 12, 2, 0]
+    assert [item.estimated_intervals for item in totals.members] == [0, 12, 12, 12, 2, 0]
     assert totals.reconciliation.difference == expected.reconciliation.difference != 0
 
 
@@ -113,7 +113,7 @@ def roles_for(net):
 
 def machines_of(roles):
     randomness = SeededRandomness(4)
-    return {node: build_role(node, own, (), randomness) for node, own in roles.items()}
+    return {node: build_role(node, arguments, (), randomness) for node, arguments in roles.items()}
 
 
 def test_readings_submitted_under_other_terms_do_not_count():
@@ -154,7 +154,7 @@ def test_marked_readings_are_in_no_message_record_or_result_and_one_party_cannot
     def forge(message):
         if not isinstance(message, SignedResult):
             return message
-        entries = [replace(one, padded=bytes(len(one.padded))) for one in message.entries]
+        entries = [replace(item, padded=bytes(len(item.padded))) for item in message.entries]
         return sign_result(entries, Signer(Secret(roles["party-1"].signing_key)))
 
     logs = {node: [] for node in roles}

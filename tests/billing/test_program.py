@@ -27,7 +27,7 @@ class BoundChecking(Plain):
 def run_plain(terms, readings):
     mpc, bound = BoundChecking(), 4096 * program.reading_limit(terms)
     series = {
-        name: mpc.constant(to_micro(one.net_kwh)).claim(bound) for name, one in readings.items()
+        name: mpc.constant(to_micro(meter.net_kwh)).claim(bound) for name, meter in readings.items()
     }
     shared = mpc.run(program.shared_totals(mpc, terms, series))
     scale = program.total_scale(terms) * 10**6

@@ -75,7 +75,7 @@ def expected_totals(terms, net):
     net[missing] = average * present[missing]
     shares = np.array([member.share for member in terms.members])[:, None] * present
     energy = [net.clip(min=0), (-net).clip(min=0), *allocate_by_definition(net, terms.key, shares)]
-    values = [one * price for one, price in zip(energy, [terms.buy, terms.sell] * 2, strict=True)]
+    values = [kwh * price for kwh, price in zip(energy, [terms.buy, terms.sell] * 2, strict=True)]
     return np.array([*energy, *values]).sum(axis=2).T
 
 

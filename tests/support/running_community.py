@@ -63,8 +63,8 @@ class RunningCommunity:
         for number in (2, 3, 4):
             members[f"coop{number}"] = ("--role", "party", "--host", f"127.0.0.{number}")
         options: list[object] = ["--closes", "13:30", "--zone", ZONE, "--name", "Linden Street"]
-        for name, asked in members.items():
-            veilgrid("join", home / name, *asked)
+        for name, arguments in members.items():
+            veilgrid("join", home / name, *arguments)
             options += ["--request", home / name / f"{name}.request"]
         veilgrid("init", self.dso, "--scenario", home / "street", *options)
         veilgrid("join", self.anna, self.dso / "bundles" / "anna.bundle")
@@ -144,5 +144,5 @@ class RunningCommunity:
         terms |= {"unit": "kWh", "community": "Linden Street", "addresses": ADDRESSES, **options}
         self.bill = bill(readings, tariff, **terms)
         save_bill(self.bill, self.dso / "plans" / "bills")
-        own = replace(self.bill, statements=self.bill.statements[:1], remarks=())
-        save_bill(own, self.anna / "plans" / "bills")
+        annas = replace(self.bill, statements=self.bill.statements[:1], remarks=())
+        save_bill(annas, self.anna / "plans" / "bills")

@@ -1,4 +1,4 @@
-"""The dashboard asked without sockets."""
+"""A client that calls the dashboard in memory, without sockets."""
 
 import asyncio
 import json
@@ -35,7 +35,7 @@ CAPACITY = {
 
 
 def job_command(code: str) -> Callable[[Path, str, Path], tuple[str, ...]]:
-    """A process that stands in for the planning one: it runs ``code`` with the three arguments."""
+    """Return a stand-in for the planning command, which runs ``code`` with its arguments."""
     return lambda scenario, scheme, target: (
         sys.executable,
         "-c",
@@ -67,31 +67,30 @@ def application(
     )
 
 
-def talk(
-    app: Starlette, story: Callable[[httpx.AsyncClient], Coroutine[Any, Any, Any]], **more: Any
+def with_client(
+    app: Starlette, session: Callable[[httpx.AsyncClient], Coroutine[Any, Any, Any]], **more: Any
 ) -> Any:
-    """Run a story with a client whose requests never leave the process; jobs are ended after."""
+    """Run a coroutine with an in-memory client, and then cancel all jobs."""
 
-    async def told() -> Any:
+    async def run_session() -> Any:
         transport = httpx.ASGITransport(app=app, raise_app_exceptions=False, **more)
         async with httpx.AsyncClient(transport=transport, base_url="http://127.0.0.1") as client:
             try:
-                return await story(client)
+                return await session(client)
             finally:
                 if app.state.web.jobs is not None:
                     await app.state.web.jobs.close()
 
-    return asyncio.run(told())
+    return asyncio.run(run_session())
 
 
 def get(app: Starlette, *paths: str, **more: Any) -> list[httpx.Response]:
     """Fetch several paths."""
 
-    async def story(client: httpx.AsyncClient) -> list[httpx.Response]:
+    async def session(client: httpx.AsyncClient) -> list[httpx.Response]:
         return [await client.get(path, **more) for path in paths]
 
-    found: list[httpx.Response] = talk(app, story)
-    return found
+    return with_client(app, session)
 
 
 async def until(feed: EventFeed, condition: Callable[[], object]) -> None:
@@ -101,13 +100,12 @@ async def until(feed: EventFeed, condition: Callable[[], object]) -> None:
             await anext(stream)
 
 
-def findings(answer: httpx.Response) -> list[dict[str, str]]:
-    found: list[dict[str, str]] = json.loads(answer.content)["findings"]
-    return found
+def findings(response: httpx.Response) -> list[dict[str, str]]:
+    return json.loads(response.content)["findings"]
 
 
 def raw_get(app: Starlette, path: str) -> tuple[int, bytes]:
-    """Fetch a path exactly as it stands: clients tidy dots away before they ask."""
+    """Fetch a path verbatim. An HTTP client would normalise its dot segments."""
     sent: list[MutableMapping[str, Any]] = []
 
     async def receive() -> MutableMapping[str, Any]:
@@ -130,5 +128,5 @@ def raw_get(app: Starlette, path: str) -> tuple[int, bytes]:
         "server": ("127.0.0.1", 80),
     }
     asyncio.run(app(scope, receive, send))
-    body = b"".join(one.get("body", b"") for one in sent)
+    body = b"".join(message.get("body", b"") for message in sent)
     return sent[0]["status"], body

@@ -15,11 +15,11 @@ from veilgrid.scenario.folders import open_scenario
 @pytest.fixture(scope="session")
 def six_bus_records() -> dict[str, RunRecord]:
     scenario = open_scenario("six-bus")
-    made = {}
+    records = {}
     for scheme in ("central", "alone"):
         plan = plan_day(scenario.day(), scheme)
-        made[scheme] = record_of(plan, scenario, summary_of(plan, scenario, 0.5))
-    return made
+        records[scheme] = record_of(plan, scenario, summary_of(plan, scenario, 0.5))
+    return records
 
 
 @pytest.fixture

@@ -40,15 +40,15 @@ def community(original, tmp_path):
 
 def dashboard(folder, now_s=NOW_S, **options):
     watch = ProcessWatch(folder)
-    watch.look()
+    watch.poll()
     return application(folder / "nodes", watch=watch, clock=lambda: now_s, **options)
 
 
 def show(folder, page, now_s=NOW_S):
     """Return the JSON of a page, and the page's text without markup."""
-    answer, html = get(dashboard(folder, now_s), f"/api/{page}", f"/{page}")
-    assert (answer.status_code, html.status_code) == (200, 200), answer.text
-    return answer.json(), " ".join(re.sub("<[^>]*>", " ", html.text).split())
+    response, html = get(dashboard(folder, now_s), f"/api/{page}", f"/{page}")
+    assert (response.status_code, html.status_code) == (200, 200), response.text
+    return response.json(), " ".join(re.sub("<[^>]*>", " ", html.text).split())
 
 
 def test_a_member_sees_the_set_points_and_savings_of_its_plan(original):
@@ -77,21 +77,21 @@ def test_the_start_page_is_that_of_the_hosts_role_unless_results_are_saved(origi
         assert "No day is planned yet" not in home.text + plans.text
     (home,) = get(application(folder, watch=ProcessWatch(original.anna)), "/")
     assert "june/central" in home.text
-    answers = get(application(folder), "/member", "/api/operator", f"{STATEMENT}.html")
-    assert [answer.status_code for answer in answers] == [404] * 3
+    responses = get(application(folder), "/member", "/api/operator", f"{STATEMENT}.html")
+    assert [response.status_code for response in responses] == [404] * 3
 
 
 def test_a_host_shows_nothing_of_another_member(original):
     app = dashboard(original.anna)
-    own = get(app, "/api/member", *(f"{STATEMENT}.{kind}" for kind in ("html", "csv", "json")))
-    assert [answer.status_code for answer in own] == [200] * 4
-    assert not re.search("home-2|Carl", "".join(answer.text for answer in own))
+    allowed = get(app, "/api/member", *(f"{STATEMENT}.{kind}" for kind in ("html", "csv", "json")))
+    assert [response.status_code for response in allowed] == [200] * 4
+    assert not re.search("home-2|Carl", "".join(response.text for response in allowed))
     stored = original.dso / "plans" / STATEMENT[1:]
-    assert own[1].content == stored.with_suffix(".html").read_bytes()
-    assert own[3].content == stored.with_suffix(".json").read_bytes()
+    assert allowed[1].content == stored.with_suffix(".html").read_bytes()
+    assert allowed[3].content == stored.with_suffix(".json").read_bytes()
     others = ["/operator", "/member?site=home-2", "/member?day=../..", "/bills/2026-05/bill.json"]
     others += ["/bills/2026-05/accounts.csv", "/bills/2026-05/statements/2026-05-002_home-2.html"]
-    assert [answer.status_code for answer in get(app, *others)] == [404] * len(others)
+    assert [response.status_code for response in get(app, *others)] == [404] * len(others)
     assert raw_get(app, "/bills/../../keys/anna-site.seed")[0] == 404
     view, text = show(original.dso, "member")
     assert view["sites"] == ["home-2", "home-3", "home-4", "home-5"]
@@ -102,8 +102,8 @@ def test_a_host_shows_nothing_of_another_member(original):
 def test_readers_on_other_machines_need_the_token(original):
     app = dashboard(original.dso, reader=Token(Secret(TOKEN)))
     paths = ("/", "/member", "/api/member", "/operator", "/api/operator", f"{STATEMENT}.html")
-    assert {answer.status_code for answer in get(app, *paths)} == {401}
-    assert {answer.status_code for answer in get(app, *paths, auth=("", TOKEN))} == {200}
+    assert {response.status_code for response in get(app, *paths)} == {401}
+    assert {response.status_code for response in get(app, *paths, auth=("", TOKEN))} == {200}
 
 
 def test_the_operator_sees_payments_absences_totals_and_bills(original):

@@ -1,4 +1,4 @@
-"""Live events: nothing is lost on reconnection, nothing comes through that was not meant to."""
+"""Live events survive a reconnection, and invalid events are rejected."""
 
 import asyncio
 import json
@@ -9,7 +9,7 @@ from pathlib import Path
 import httpx
 import pytest
 
-from tests.support.web_client import application, get, talk, until
+from tests.support.web_client import application, get, until, with_client
 from veilgrid.errors import InputError
 from veilgrid.secret import Secret
 from veilgrid.web import events
@@ -25,7 +25,7 @@ async def _next(stream: AsyncIterator[bytes]) -> bytes:
     return await asyncio.wait_for(anext(stream), 10)
 
 
-def test_events_come_in_order_and_a_reader_continues_where_it_was(folder: Path) -> None:
+def test_events_come_in_order_and_a_client_resumes_after_its_last_event(folder: Path) -> None:
     """A laptop that slept must not miss the end of a run."""
     feed = EventFeed()
     for number in range(1, 7):
@@ -33,19 +33,19 @@ def test_events_come_in_order_and_a_reader_continues_where_it_was(folder: Path) 
     app = application(folder, feed=feed)
     whole, after = get(app, "/api/events?limit=6", "/api/events?after=2&limit=2")
     (again,) = get(app, "/api/events?limit=3", headers={"last-event-id": "3"})
-    assert [one["iteration"] for one in _data(whole.text)] == [1, 2, 3, 4, 5, 6]
-    assert [one["iteration"] for one in _data(after.text)] == [3, 4]
-    assert [one["iteration"] for one in _data(again.text)] == [4, 5, 6]
+    assert [entry["iteration"] for entry in _data(whole.text)] == [1, 2, 3, 4, 5, 6]
+    assert [entry["iteration"] for entry in _data(after.text)] == [3, 4]
+    assert [entry["iteration"] for entry in _data(again.text)] == [4, 5, 6]
     assert whole.headers["content-type"].startswith("text/event-stream")
     assert "id: 6\nevent: veilgrid\n" in whole.text
 
 
-def test_wrong_places_in_the_stream_are_findings(folder: Path) -> None:
-    """A typing error is not silence."""
+def test_invalid_stream_positions_are_rejected(folder: Path) -> None:
+    """A mistyped parameter gives an error instead of an empty stream."""
     app = application(folder)
     for query in ("after=x", "after=-1", "limit=1.5", "after=²", "limit=" + "9" * 30):
-        (answer,) = get(app, f"/api/events?{query}")
-        assert answer.status_code == 422, query
+        (response,) = get(app, f"/api/events?{query}")
+        assert response.status_code == 422, query
 
 
 @pytest.mark.parametrize(
@@ -59,7 +59,9 @@ def test_wrong_places_in_the_stream_are_findings(folder: Path) -> None:
         {"kind": "note", 5: "x"},
     ],
 )
-def test_what_is_no_event_is_refused_without_its_values(event: dict[str, object]) -> None:
+def test_an_invalid_event_is_rejected_without_revealing_its_values(
+    event: dict[str, object],
+) -> None:
     """A share that somebody adds to an event must not reach a screen."""
     feed = EventFeed()
     with pytest.raises(InputError) as caught:
@@ -75,14 +77,14 @@ def test_a_feed_forgets_the_oldest_and_is_bounded_in_sources() -> None:
     for number in range(SOURCES_MAX + 5):
         feed.publish(Event(kind="process", source=f"p{number}", text="x" * 9000))
     live = feed.live()
-    assert [one.number for one in live.recent] == [
+    assert [entry.number for entry in live.recent] == [
         SOURCES_MAX + 5,
         SOURCES_MAX + 4,
         SOURCES_MAX + 3,
     ]
     assert len(live.latest) == SOURCES_MAX
     assert len(live.recent[0].event.text) == 500
-    assert [one.number for one in feed.since(0)] == [
+    assert [entry.number for entry in feed.since(0)] == [
         SOURCES_MAX + 3,
         SOURCES_MAX + 4,
         SOURCES_MAX + 5,
@@ -93,46 +95,46 @@ def test_a_waiting_reader_is_woken_by_another_thread_and_by_the_end() -> None:
     """Runners publish from their own threads."""
     feed = EventFeed()
 
-    async def story() -> list[bytes]:
+    async def session() -> list[bytes]:
         stream = feed.stream(0, heartbeat_s=60)
-        got = [await _next(stream)]
+        chunks = [await _next(stream)]
         later = asyncio.get_running_loop().create_task(_next(stream))
         await asyncio.sleep(0)
         thread = threading.Thread(target=feed.publish, args=(Event(kind="note", text="hello"),))
         thread.start()
-        got.append(await later)
+        chunks.append(await later)
         thread.join()
         last = asyncio.get_running_loop().create_task(_next(stream))
         await asyncio.sleep(0)
         feed.close()
         with pytest.raises(StopAsyncIteration):
             await last
-        return got
+        return chunks
 
-    first, second = asyncio.run(story())
+    first, second = asyncio.run(session())
     assert first.startswith(b"retry:")
     assert b'"hello"' in second
     assert feed._waiting == set()
 
 
-def test_a_silent_stream_says_that_it_is_there() -> None:
+def test_an_idle_stream_sends_heartbeats() -> None:
     """Proxies cut connections on which nothing happens."""
 
-    async def story() -> bytes:
+    async def session() -> bytes:
         stream = EventFeed().stream(0, heartbeat_s=0.01)
         await _next(stream)
         beat = await _next(stream)
         await stream.aclose()  # type: ignore[attr-defined]
         return beat
 
-    assert asyncio.run(story()).startswith(b":")
+    assert asyncio.run(session()).startswith(b":")
 
 
 def test_streams_are_counted_and_bounded(folder: Path) -> None:
     """Forgotten tabs must not use up the server."""
     app = application(folder, bounds=Bounds(stream_count=0))
-    (answer,) = get(app, "/api/events?limit=1")
-    assert answer.status_code == 503
+    (response,) = get(app, "/api/events?limit=1")
+    assert response.status_code == 503
     app = application(folder)
     app.state.web.feed.publish(Event(kind="note"))
     get(app, "/api/events?limit=1")
@@ -140,23 +142,23 @@ def test_streams_are_counted_and_bounded(folder: Path) -> None:
 
 
 def test_a_file_of_events_is_followed(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """`veilgrid up` may write from another process; its file may be broken or begin anew."""
+    """`veilgrid up` may write from another process; its file may be damaged or truncated."""
     path, feed = tmp_path / "events.jsonl", EventFeed()
 
     async def until_count(count: int) -> None:
         await until(feed, lambda: len(feed.since(0)) >= count)
 
     looked = threading.Event()
-    read_on = events._read_on
+    read_from = events._read_from
 
     def read_and_report(*arguments):
-        result = read_on(*arguments)
+        result = read_from(*arguments)
         looked.set()
         return result
 
-    monkeypatch.setattr(events, "_read_on", read_and_report)
+    monkeypatch.setattr(events, "_read_from", read_and_report)
 
-    async def story() -> None:
+    async def session() -> None:
         task = asyncio.create_task(follow(path, feed, interval_s=0.01))
         await asyncio.to_thread(looked.wait)  # The file does not exist at first.
         path.write_bytes(b'{"kind":"note","text":"one"}\n{"kind":"no')
@@ -172,25 +174,27 @@ def test_a_file_of_events_is_followed(tmp_path: Path, monkeypatch: pytest.Monkey
         with pytest.raises(asyncio.CancelledError):
             await task
 
-    asyncio.run(story())
-    texts = [one.event.text for one in feed.since(0)]
+    asyncio.run(session())
+    texts = [entry.event.text for entry in feed.since(0)]
     assert texts[:2] == ["one", "two"]
     assert texts[2:6] == [f"line {number} is not a valid event" for number in (4, 5, 6, 7)]
     assert texts[6:] == ["three", "anew"]
 
 
-def test_the_live_page_shows_what_the_feed_knows(folder: Path) -> None:
-    """Without JavaScript the page is a snapshot."""
+def test_the_live_page_shows_the_buffered_events(folder: Path) -> None:
+    """The page is a snapshot if JavaScript is off."""
     feed = EventFeed()
     feed.publish(Event(kind="process", source="party-1", status="starting"))
     feed.publish(Event(kind="process", source="party-1", status="ready<b>"))
     feed.publish(Event(kind="iteration", source="day", iteration=4, primal=float("inf"), cost=2.5))
 
-    async def story(client: httpx.AsyncClient) -> list[httpx.Response]:
+    async def session(client: httpx.AsyncClient) -> list[httpx.Response]:
         return [await client.get("/live"), await client.get("/api/live")]
 
-    page, api = talk(application(folder, feed=feed), story)
-    latest = [(one["event"]["source"], one["event"]["status"]) for one in api.json()["latest"]]
+    page, api = with_client(application(folder, feed=feed), session)
+    latest = [
+        (entry["event"]["source"], entry["event"]["status"]) for entry in api.json()["latest"]
+    ]
     assert latest == [("day", ""), ("party-1", "ready<b>")]
     assert api.json()["latest"][0]["event"]["primal"] is None
     assert "ready&lt;b&gt;" in page.text

@@ -1,4 +1,4 @@
-"""Plans that the dashboard starts: who may, what is refused, one at a time, ended on request."""
+"""Planning jobs of the dashboard: authorisation, validation, queueing and cancellation."""
 
 import asyncio
 import gc
@@ -17,8 +17,8 @@ from tests.support.web_client import (
     findings,
     get,
     job_command,
-    talk,
     until,
+    with_client,
 )
 from veilgrid.cli import serve
 from veilgrid.web.app import create_app
@@ -61,26 +61,26 @@ BOUNDS = Bounds(requests_per_s=1e6, burst_count=1_000_000)
     ],
 )
 def test_only_the_token_starts_work(folder: Path, headers: dict[str, str], status: int) -> None:
-    """Whoever finds the page must not use the machine."""
+    """A visitor without the token must not use the server's processors."""
 
-    async def story(client: httpx.AsyncClient) -> tuple[httpx.Response, httpx.Response]:
-        answer = await client.post("/api/runs", json=ORDER, headers=headers)
-        return answer, await client.get("/api/jobs")
+    async def session(client: httpx.AsyncClient) -> tuple[httpx.Response, httpx.Response]:
+        response = await client.post("/api/runs", json=ORDER, headers=headers)
+        return response, await client.get("/api/jobs")
 
-    answer, jobs = talk(application(folder, command=WAITS), story)
-    assert answer.status_code == status
+    response, jobs = with_client(application(folder, command=WAITS), session)
+    assert response.status_code == status
     assert len(jobs.json()["jobs"]) == (status == 202)
 
 
-def test_the_token_is_not_taken_from_an_address(folder: Path) -> None:
-    """Addresses are written into histories and logs."""
+def test_the_token_is_not_accepted_in_a_url(folder: Path) -> None:
+    """URLs end up in browser histories and logs."""
 
-    async def story(client: httpx.AsyncClient) -> list[int]:
-        asked = await client.post(f"/api/runs?token={TOKEN}", json=ORDER)
+    async def session(client: httpx.AsyncClient) -> list[int]:
+        api = await client.post(f"/api/runs?token={TOKEN}", json=ORDER)
         form = await client.post(f"/plan?token={TOKEN}", data=ORDER)
-        return [asked.status_code, form.status_code]
+        return [api.status_code, form.status_code]
 
-    assert talk(application(folder), story) == [401, 401]
+    assert with_client(application(folder), session) == [401, 401]
 
 
 @pytest.mark.parametrize(
@@ -89,7 +89,7 @@ def test_the_token_is_not_taken_from_an_address(folder: Path) -> None:
         ({}, ["key scenario"]),
         ([], ["body"]),
         ("six-bus", ["body"]),
-        ({"scenario": "nix"}, ["key scenario"]),
+        ({"scenario": "invalid"}, ["key scenario"]),
         ({"scenario": "../six-bus"}, ["key scenario"]),
         ({"scenario": 5}, ["key scenario"]),
         ({"scenario": ["six-bus"]}, ["key scenario"]),
@@ -109,18 +109,18 @@ def test_the_token_is_not_taken_from_an_address(folder: Path) -> None:
         ),
     ],
 )
-def test_every_broken_rule_of_an_order_is_told_at_once(
+def test_all_errors_of_a_request_are_reported_at_once(
     folder: Path, body: object, where: list[str]
 ) -> None:
-    """Nobody likes to learn of his mistakes one by one; nothing is started on the way."""
+    """An invalid request starts no job."""
 
-    async def story(client: httpx.AsyncClient) -> tuple[httpx.Response, httpx.Response]:
-        answer = await client.post("/api/runs", json=body, headers=KEY)
-        return answer, await client.get("/api/jobs")
+    async def session(client: httpx.AsyncClient) -> tuple[httpx.Response, httpx.Response]:
+        response = await client.post("/api/runs", json=body, headers=KEY)
+        return response, await client.get("/api/jobs")
 
-    answer, jobs = talk(application(folder), story)
-    assert answer.status_code == 422
-    assert [one["where"] for one in findings(answer)] == where
+    response, jobs = with_client(application(folder), session)
+    assert response.status_code == 422
+    assert [item["where"] for item in findings(response)] == where
     assert jobs.json() == {"jobs": []}
 
 
@@ -134,61 +134,61 @@ def test_every_broken_rule_of_an_order_is_told_at_once(
         ("application/x-www-form-urlencoded", b"scenario=six-bus", 415),
     ],
 )
-def test_bodies_that_are_no_json_are_refused(
+def test_bodies_that_are_not_json_are_rejected(
     folder: Path, kind: str, body: bytes, status: int
 ) -> None:
     """A form of another site can send plain text, but not JSON."""
 
-    async def story(client: httpx.AsyncClient) -> int:
+    async def session(client: httpx.AsyncClient) -> int:
         headers = {**KEY, "content-type": kind}
         return (await client.post("/api/runs", content=body, headers=headers)).status_code
 
-    assert talk(application(folder), story) == status
+    assert with_client(application(folder), session) == status
 
 
-def test_a_job_is_told_while_it_runs_and_shows_its_run(folder: Path) -> None:
-    """Progress comes from the process; what it says that is not a valid event is left out."""
+def test_a_job_reports_its_progress_and_links_to_its_run(folder: Path) -> None:
+    """Progress comes from the process; output that is not a valid event is ignored."""
 
-    async def story(client: httpx.AsyncClient) -> tuple[dict[str, object], str, str]:
+    async def session(client: httpx.AsyncClient) -> tuple[dict[str, object], str, str]:
         started = await client.post("/api/runs", json={**ORDER, "name": "mine"}, headers=KEY)
         assert started.headers["location"] == "/api/jobs/1"
         job = await _over(client, 1)
         stream = await client.get("/api/events?limit=4")
         return job, stream.text, (await client.get("/jobs/1")).text
 
-    job, stream, page = talk(application(folder, bounds=BOUNDS), story)
+    job, stream, page = with_client(application(folder, bounds=BOUNDS), session)
     assert job["status"] == "done"
     assert job["run"] == "mine"
     assert (job["iteration"], job["cost"]) == (7, 5.5)
     events = [json.loads(line[6:]) for line in stream.splitlines() if line.startswith("data: ")]
-    told = [(one["kind"], one["status"]) for one in events]
-    wanted = [("job", "queued"), ("job", "running"), ("iteration", "running"), ("job", "done")]
-    assert told == wanted
-    assert {one["source"] for one in events} == {"job 1"}
+    sequence = [(item["kind"], item["status"]) for item in events]
+    expected = [("job", "queued"), ("job", "running"), ("iteration", "running"), ("job", "done")]
+    assert sequence == expected
+    assert {item["source"] for item in events} == {"job 1"}
     assert 'href="/runs/mine"' in page
 
 
-def test_jobs_run_one_at_a_time_and_the_queue_ends(folder: Path) -> None:
+def test_jobs_run_one_at_a_time_and_the_queue_is_bounded(folder: Path) -> None:
     """Ten clicks must not start ten solvers."""
 
-    async def story(client: httpx.AsyncClient) -> tuple[list[int], list[str], list[str]]:
+    async def session(client: httpx.AsyncClient) -> tuple[list[int], list[str], list[str]]:
         codes = []
         first = await client.post("/api/runs", json=ORDER, headers=KEY)
         await _running(client, first.json()["id"])
         for _ in range(3):
-            answer = await client.post("/api/runs", json=ORDER, headers=KEY)
-            codes.append(answer.status_code)
+            response = await client.post("/api/runs", json=ORDER, headers=KEY)
+            codes.append(response.status_code)
         jobs = (await client.get("/api/jobs")).json()["jobs"]
         return codes, [job["status"] for job in jobs], [job["order"]["name"] for job in jobs]
 
     bounds = Bounds(requests_per_s=1e6, burst_count=1_000_000, queue_count=2)
-    codes, states, names = talk(application(folder, command=WAITS, bounds=bounds), story)
+    codes, states, names = with_client(application(folder, command=WAITS, bounds=bounds), session)
     assert codes == [202, 202, 429]
     assert states == ["queued", "queued", "running"]
     assert len(set(names)) == 3
 
 
-def test_a_job_is_cancelled_wherever_it_stands(folder: Path, tmp_path: Path) -> None:
+def test_a_job_is_cancelled_while_queued_or_running(folder: Path, tmp_path: Path) -> None:
     """A plan started by mistake must not hold the queue for an hour, nor leave its process."""
     note = tmp_path / "pid"
     stubborn = (
@@ -197,7 +197,7 @@ def test_a_job_is_cancelled_wherever_it_stands(folder: Path, tmp_path: Path) -> 
         """print('{"kind": "iteration", "iteration": 1}', flush=True); signal.pause()"""
     )
 
-    async def story(client: httpx.AsyncClient) -> list[str]:
+    async def session(client: httpx.AsyncClient) -> list[str]:
         for _ in range(2):
             await client.post("/api/runs", json=ORDER, headers=KEY)
         await _wait_for(client, 1, lambda job: job.iteration == 1)
@@ -205,22 +205,22 @@ def test_a_job_is_cancelled_wherever_it_stands(folder: Path, tmp_path: Path) -> 
         assert refused.status_code == 401
         assert (await client.delete("/api/jobs/9", headers=KEY)).status_code == 404
         for number in (2, 1):
-            answer = await client.delete(f"/api/jobs/{number}", headers=KEY)
-            assert answer.json()["status"] == "cancelled"
+            response = await client.delete(f"/api/jobs/{number}", headers=KEY)
+            assert response.json()["status"] == "cancelled"
         again = await client.delete("/api/jobs/1", headers=KEY)
         assert again.json()["status"] == "cancelled"
         return [(await _over(client, number))["status"] for number in (1, 2)]  # type: ignore[misc]
 
-    states = talk(application(folder, command=stubborn, bounds=BOUNDS), story)
+    states = with_client(application(folder, command=stubborn, bounds=BOUNDS), session)
     assert states == ["cancelled", "cancelled"]
     with pytest.raises(ProcessLookupError):
         os.kill(int(note.read_text()), 0)
 
 
-def test_a_server_that_ends_waits_for_processes_that_are_being_ended(tmp_path: Path) -> None:
+def test_shutdown_waits_for_processes_that_are_being_stopped(tmp_path: Path) -> None:
     """Somebody cancels a plan and the server is stopped at once: nothing may be left behind."""
 
-    async def story(steps: int) -> None:
+    async def session(steps: int) -> None:
         jobs = Jobs(tmp_path, EventFeed(), Bounds(), job_command(WAITS))
         number = jobs.submit(JobOrder("six-bus", "central", "plan"), tmp_path).id
         for _ in range(steps):
@@ -232,8 +232,8 @@ def test_a_server_that_ends_waits_for_processes_that_are_being_ended(tmp_path: P
         cancelled.cancel()
 
     for steps in (0, *range(3, 7)) * 3:
-        asyncio.run(story(steps))
-    gc.collect()  # Tells of processes that were not waited for.
+        asyncio.run(session(steps))
+    gc.collect()  # This warns of processes that were not waited for.
 
 
 @pytest.mark.parametrize(
@@ -245,52 +245,52 @@ def test_a_server_that_ends_waits_for_processes_that_are_being_ended(tmp_path: P
         ("print('x' * 100_000)", "failed", ""),
     ],
 )
-def test_a_job_that_ends_badly_says_so(folder: Path, code: str, status: str, text: str) -> None:
+def test_a_failed_job_reports_its_status(folder: Path, code: str, status: str, text: str) -> None:
     """A crash is not a plan, and the next job runs."""
     bounds = Bounds(requests_per_s=1e6, burst_count=1_000_000, job_s=0.5 if text else 60.0)
 
-    async def story(client: httpx.AsyncClient) -> list[dict[str, object]]:
+    async def session(client: httpx.AsyncClient) -> list[dict[str, object]]:
         for _ in range(2):
             await client.post("/api/runs", json=ORDER, headers=KEY)
         return [await _over(client, number) for number in (1, 2)]
 
-    for job in talk(application(folder, command=code, bounds=bounds), story):
+    for job in with_client(application(folder, command=code, bounds=bounds), session):
         assert job["status"] == status
         assert text in str(job["text"])
 
 
-def test_a_command_that_is_not_there_fails_the_job(folder: Path) -> None:
-    """The server stays when its Python went away."""
+def test_a_missing_command_fails_the_job(folder: Path) -> None:
+    """The server keeps running if its interpreter has been removed."""
     app = application(folder, bounds=BOUNDS)
     app.state.web.jobs._command = lambda *_: ("/nonexistent/python",)
 
-    async def story(client: httpx.AsyncClient) -> dict[str, object]:
+    async def session(client: httpx.AsyncClient) -> dict[str, object]:
         await client.post("/api/runs", json=ORDER, headers=KEY)
         return await _over(client, 1)
 
-    assert talk(app, story)["status"] == "failed"
+    assert with_client(app, session)["status"] == "failed"
 
 
 def test_the_form_works_without_scripts(folder: Path) -> None:
     """A browser without JavaScript starts and cancels, too."""
 
-    async def story(client: httpx.AsyncClient) -> list[httpx.Response]:
+    async def session(client: httpx.AsyncClient) -> list[httpx.Response]:
         form = {**ORDER, "name": "", "token": TOKEN}
         started = await client.post("/plan", data=form)
         page = await client.get(started.headers["location"])
-        wrong = await client.post("/plan", data={**form, "token": "nix"})
-        unknown = await client.post("/plan", data={**form, "scheme": "nix"})
-        refused = await client.post("/jobs/1/cancel", data={"token": "nix"})
+        wrong = await client.post("/plan", data={**form, "token": "invalid"})
+        unknown = await client.post("/plan", data={**form, "scheme": "invalid"})
+        refused = await client.post("/jobs/1/cancel", data={"token": "invalid"})
         cancelled = await client.post("/jobs/1/cancel", data={"token": TOKEN})
         return [started, page, wrong, unknown, refused, cancelled]
 
-    answers = talk(application(folder, command=WAITS, bounds=BOUNDS), story)
-    assert [one.status_code for one in answers] == [303, 200, 401, 422, 401, 303]
-    assert 'http-equiv="refresh"' in answers[1].text
-    assert "is not a known scheme" in answers[3].text
+    responses = with_client(application(folder, command=WAITS, bounds=BOUNDS), session)
+    assert [item.status_code for item in responses] == [303, 200, 401, 422, 401, 303]
+    assert 'http-equiv="refresh"' in responses[1].text
+    assert "is not a known scheme" in responses[3].text
 
 
-def test_a_server_that_only_shows_starts_nothing(folder: Path) -> None:
+def test_a_read_only_server_starts_nothing(folder: Path) -> None:
     """A public screen offers no form."""
     app = create_app(folder)
     page, api, jobs = get(app, "/", "/api/scenarios", "/api/jobs")
@@ -298,32 +298,32 @@ def test_a_server_that_only_shows_starts_nothing(folder: Path) -> None:
     assert api.json()["can_start"] is False
     assert jobs.status_code == 403
 
-    async def story(client: httpx.AsyncClient) -> int:
+    async def session(client: httpx.AsyncClient) -> int:
         return (await client.post("/api/runs", json=ORDER, headers=KEY)).status_code
 
-    assert talk(app, story) == 403
+    assert with_client(app, session) == 403
 
 
 def test_scenarios_of_runs_can_be_planned_again(folder: Path) -> None:
-    """What would another scheme have done on that day?"""
-    (found,) = get(application(folder), "/api/scenarios")
-    known = {one["id"]: one["origin"] for one in found.json()["scenarios"]}
+    """This lets a user try another scheme on the same day."""
+    (listing,) = get(application(folder), "/api/scenarios")
+    known = {item["id"]: item["origin"] for item in listing.json()["scenarios"]}
     assert known["six-bus"] == "bundled"
     assert known["june/central/scenario"] == "of a run"
 
 
 def test_the_planning_process_writes_a_run_and_ends_with_its_server(folder: Path) -> None:
-    """The real command, as `serve` starts it."""
+    """This runs the real command that `serve` starts."""
     app = application(folder, bounds=BOUNDS)
     app.state.web.jobs._command = serve.job_command
 
-    async def story(client: httpx.AsyncClient) -> tuple[dict[str, object], httpx.Response]:
+    async def session(client: httpx.AsyncClient) -> tuple[dict[str, object], httpx.Response]:
         order = {"scenario": "june/central/scenario", "scheme": "exchange", "name": "again"}
         await client.post("/api/runs", json=order, headers=KEY)
         job = await _over(client, 1)
         return job, await client.get("/api/runs/again")
 
-    job, run = talk(app, story)
+    job, run = with_client(app, session)
     assert (job["status"], job["run"]) == ("done", "again")
     assert run.json()["summary"]["status"] == "converged"
     assert job["iteration"] == run.json()["summary"]["iterations"]

@@ -1,4 +1,4 @@
-"""What the pages and the JSON routes show, and what they must not show."""
+"""The content, access control and limits of the pages and the JSON routes."""
 
 import json
 import re
@@ -9,7 +9,7 @@ from urllib.parse import urlsplit
 import httpx
 import pytest
 
-from tests.support.web_client import TOKEN, application, findings, get, raw_get, talk
+from tests.support.web_client import TOKEN, application, findings, get, raw_get, with_client
 from veilgrid.report.results import RunRecord
 from veilgrid.web.app import create_app
 from veilgrid.web.middleware import POLICY, Bounds
@@ -18,7 +18,7 @@ CANARY = "canary-c0ffee-4b1d"
 
 
 class _Page(HTMLParser):
-    """Everything in a page that could load, lead or run."""
+    """The links, resources, inline scripts and form fields of a page."""
 
     def __init__(self, text: str) -> None:
         super().__init__()
@@ -30,24 +30,28 @@ class _Page(HTMLParser):
         self.feed(text)
 
     def handle_starttag(self, tag: str, attrs: list[tuple[str, str | None]]) -> None:
-        found = dict(attrs)
+        attributes = dict(attrs)
         self.links += [value for key, value in attrs if key in ("href", "action") and value]
-        self.loads += [found["src"] or ""] if "src" in found else []
-        self.loads += [found["href"] or ""] if tag == "link" else []
-        if tag == "script" and "src" not in found and found.get("type") != "application/json":
+        self.loads += [attributes["src"] or ""] if "src" in attributes else []
+        self.loads += [attributes["href"] or ""] if tag == "link" else []
+        if (
+            tag == "script"
+            and "src" not in attributes
+            and attributes.get("type") != "application/json"
+        ):
             self.inline.append(self.get_starttag_text() or "")
-        self.inline += [key for key in found if key.startswith("on")]
+        self.inline += [key for key in attributes if key.startswith("on")]
         if tag == "label":
-            self.labels.add(found.get("for") or "")
+            self.labels.add(attributes.get("for") or "")
         if tag in ("input", "select"):
-            self.inputs.append(found)
+            self.inputs.append(attributes)
 
 
 def _crawl(app: object, start: str = "/") -> dict[str, httpx.Response]:
-    """Fetch every address that pages lead to."""
+    """Fetch every URL that can be reached by links."""
     seen: dict[str, httpx.Response] = {}
 
-    async def story(client: httpx.AsyncClient) -> None:
+    async def session(client: httpx.AsyncClient) -> None:
         waiting = [start, "/live", "/plan", "/api/health", "/api/version", "/api/jobs"]
         waiting.append("/compare?run=june/central&run=june/alone")
         while waiting:
@@ -56,37 +60,37 @@ def _crawl(app: object, start: str = "/") -> dict[str, httpx.Response]:
                 continue
             if path.startswith("/api/events"):
                 continue
-            answer = seen[path] = await client.get(path)
-            if "html" in answer.headers["content-type"] and not path.startswith("/report/"):
-                page = _Page(answer.text)
-                found = [*page.links, *page.loads]
-                waiting += [link for link in found if link.startswith("/")]
+            response = seen[path] = await client.get(path)
+            if "html" in response.headers["content-type"] and not path.startswith("/report/"):
+                page = _Page(response.text)
+                targets = [*page.links, *page.loads]
+                waiting += [link for link in targets if link.startswith("/")]
 
-    talk(app, story)  # type: ignore[arg-type]
+    with_client(app, session)  # type: ignore[arg-type]
     return seen
 
 
-def test_everything_that_a_page_leads_to_is_there(folder: Path) -> None:
-    """A dead link in a dashboard is a feature that nobody tried."""
+def test_no_link_is_broken(folder: Path) -> None:
     seen = _crawl(application(folder))
     assert len(seen) > 25
-    wrong = {path: one.status_code for path, one in seen.items() if one.status_code != 200}
+    wrong = {
+        path: response.status_code for path, response in seen.items() if response.status_code != 200
+    }
     assert wrong == {"/compare": 422}  # the form's target without a choice
 
 
 def test_pages_load_nothing_from_elsewhere_and_run_nothing_inline(folder: Path) -> None:
-    """Who watches a grid does so on networks without internet; a policy that allows inline
-    scripts does not protect from names with tags in them."""
-    for path, answer in _crawl(application(folder)).items():
-        if "html" not in answer.headers["content-type"] or path.startswith("/report/"):
+    """Control networks have no internet access, and inline scripts would allow injection."""
+    for path, response in _crawl(application(folder)).items():
+        if "html" not in response.headers["content-type"] or path.startswith("/report/"):
             continue
-        page = _Page(answer.text)
+        page = _Page(response.text)
         assert page.inline == [], path
         hosts = {urlsplit(link).netloc for link in (*page.links, *page.loads)}
         assert hosts == {""}, path
-        assert answer.headers["content-security-policy"] == POLICY, path
-        wanted = {one.get("id") for one in page.inputs if one.get("type") != "checkbox"}
-        assert wanted - {"interval"} - {None} <= page.labels, path
+        assert response.headers["content-security-policy"] == POLICY, path
+        field_ids = {field.get("id") for field in page.inputs if field.get("type") != "checkbox"}
+        assert field_ids - {"interval"} - {None} <= page.labels, path
 
 
 def test_a_run_is_shown_as_it_was_written(
@@ -94,29 +98,29 @@ def test_a_run_is_shown_as_it_was_written(
 ) -> None:
     """The dashboard adds nothing to a result and loses nothing of it."""
     record = six_bus_records["central"]
-    one, full, page = get(
+    brief, full, page = get(
         application(folder),
         "/api/runs/june/central",
         "/api/runs/june/central?figures=yes",
         "/runs/june/central",
     )
-    assert one.json()["summary"] == record.summary
-    rows = {row["site"]: row["payment"] for row in one.json()["settlement"]}
+    assert brief.json()["summary"] == record.summary
+    rows = {row["site"]: row["payment"] for row in brief.json()["settlement"]}
     written = {row["site"]: row["payment"] for row in record.summary["settlement"]["sites"]}
     assert rows == pytest.approx(written)
-    assert all(picture["figure"] is None for picture in one.json()["pictures"])
+    assert all(picture["figure"] is None for picture in brief.json()["pictures"])
     names = [picture["name"] for picture in full.json()["pictures"]]
     assert "feeder" in names
     for picture in full.json()["pictures"]:
         assert picture["figure"]["data"]
         assert f'data-figure="{picture["name"]}"' in page.text
-    for card in (*one.json()["facts"], *one.json()["verdicts"], *one.json()["checks"]):
+    for card in (*brief.json()["facts"], *brief.json()["verdicts"], *brief.json()["checks"]):
         assert card["value"].replace("'", "&#39;") in page.text
-    assert one.json()["exposed"].split(":")[0] in page.text
+    assert brief.json()["exposed"].split(":")[0] in page.text
 
 
 def test_pages_render_what_their_json_says(folder: Path) -> None:
-    """Two sources of truth drift apart."""
+    """A page and its JSON route show the same numbers."""
     app = application(folder)
     listed, page = get(app, "/api/runs", "/")
     assert {run["id"] for run in listed.json()["runs"]} == {"june/central", "june/alone"}
@@ -181,7 +185,7 @@ def test_a_damaged_run_is_named_and_the_others_are_shown(folder: Path) -> None:
 def test_no_path_leads_out_of_the_folder(
     folder: Path, six_bus_records: dict[str, RunRecord], path: str
 ) -> None:
-    """Whoever can read the dashboard must not read the machine."""
+    """Access to the dashboard must not give access to other files."""
     from veilgrid.report.results import write_run
 
     outside = folder.parent / "outside"
@@ -206,22 +210,22 @@ def test_no_secret_is_in_any_answer(folder: Path, capfd: pytest.CaptureFixture[s
     app = application(folder)
 
     async def wrong(client: httpx.AsyncClient) -> list[httpx.Response]:
-        shown = {"authorization": f"Bearer {TOKEN}"}
-        started = await client.post("/api/runs", json={"scenario": "six-bus"}, headers=shown)
+        headers = {"authorization": f"Bearer {TOKEN}"}
+        started = await client.post("/api/runs", json={"scenario": "six-bus"}, headers=headers)
         return [
             started,
             await client.post("/api/runs", json={"scenario": "six-bus"}),
-            await client.post("/plan", data={"scenario": "nix", "token": TOKEN}),
+            await client.post("/plan", data={"scenario": "invalid", "token": TOKEN}),
             await client.get("/api/jobs"),
             await client.get("/live"),
         ]
 
-    answers = [*talk(app, wrong), *_crawl(app).values()]
-    assert len(answers) > 25
-    for answer in answers:
-        told = answer.text + str(answer.headers)
-        assert CANARY not in told
-        assert TOKEN not in told
+    responses = [*with_client(app, wrong), *_crawl(app).values()]
+    assert len(responses) > 25
+    for response in responses:
+        content = response.text + str(response.headers)
+        assert CANARY not in content
+        assert TOKEN not in content
     printed = capfd.readouterr()
     assert TOKEN not in printed.out + printed.err
     assert TOKEN not in repr(app.state.web)
@@ -230,8 +234,8 @@ def test_no_secret_is_in_any_answer(folder: Path, capfd: pytest.CaptureFixture[s
 def test_reports_from_the_folder_run_in_a_sandbox(folder: Path) -> None:
     """A report that somebody sent must not act as the dashboard."""
     (folder / "fleet" / "report.html").write_text("<script>fetch('/api/runs')</script>")
-    (answer,) = get(application(folder), "/report/fleet")
-    policy = answer.headers["content-security-policy"]
+    (response,) = get(application(folder), "/report/fleet")
+    policy = response.headers["content-security-policy"]
     assert policy.startswith("sandbox allow-scripts; default-src 'none'")
     assert "allow-same-origin" not in policy
 
@@ -250,14 +254,14 @@ def test_names_with_tags_stay_text(folder: Path) -> None:
 
 
 def test_a_server_for_other_machines_asks_for_the_token_to_read(folder: Path) -> None:
-    """On an open address results are not public."""
+    """Results are not public on an address that other machines can reach."""
     from veilgrid.secret import Secret
     from veilgrid.web.middleware import Token
 
     app = create_app(folder, hosts=["127.0.0.1"], reader=Token(Secret(TOKEN)))
     none, wrong, health = (
         get(app, "/api/runs")[0],
-        get(app, "/", headers={"authorization": "Bearer nix"})[0],
+        get(app, "/", headers={"authorization": "Bearer invalid"})[0],
         get(app, "/api/health")[0],
     )
     assert (none.status_code, wrong.status_code, health.status_code) == (401, 401, 200)
@@ -266,51 +270,51 @@ def test_a_server_for_other_machines_asks_for_the_token_to_read(folder: Path) ->
     assert get(app, "/", headers={"authorization": "Basic %%%"})[0].status_code == 401
 
 
-def test_another_host_name_is_refused(folder: Path) -> None:
-    """A page whose name was made to lead to this machine must not read it."""
+def test_another_host_name_is_rejected(folder: Path) -> None:
+    """The check of the Host header prevents DNS rebinding."""
     app = application(folder)
     for host in ("evil.example", "127.0.0.1.evil.example", "", "127.0.0.1@evil"):
-        (answer,) = get(app, "/", headers={"host": host})
-        assert answer.status_code == 421, host
+        (response,) = get(app, "/", headers={"host": host})
+        assert response.status_code == 421, host
     for host in ("localhost:8383", "[::1]:8383", "LOCALHOST"):
         assert get(app, "/", headers={"host": host})[0].status_code == 200, host
 
 
-def test_too_many_too_large_and_too_long_are_refused(folder: Path) -> None:
+def test_the_rate_and_the_size_of_requests_are_limited(folder: Path) -> None:
     """One careless script must not stop the dashboard for everybody."""
-    bounds = Bounds(requests_per_s=0.001, burst_count=5, body_octets=100, path_octets=200)
+    bounds = Bounds(requests_per_s=0.001, burst_count=5, body_bytes=100, path_bytes=200)
     (long,) = get(application(folder, bounds=bounds), "/api/runs/" + "a" * 300)
     assert long.status_code == 414
-    answers = get(application(folder, bounds=bounds), *["/api/health"] * 7)
-    assert [one.status_code for one in answers] == [200] * 5 + [429] * 2
-    assert answers[-1].headers["retry-after"] == "1"
+    responses = get(application(folder, bounds=bounds), *["/api/health"] * 7)
+    assert [response.status_code for response in responses] == [200] * 5 + [429] * 2
+    assert responses[-1].headers["retry-after"] == "1"
 
-    async def story(client: httpx.AsyncClient) -> list[int]:
+    async def session(client: httpx.AsyncClient) -> list[int]:
         async def pieces():  # type: ignore[no-untyped-def]
             for _ in range(20):
                 yield b"x" * 10
 
         headers = {"authorization": f"Bearer {TOKEN}", "content-type": "application/json"}
-        told = await client.post("/api/runs", content=b"x" * 101, headers=headers)
+        declared = await client.post("/api/runs", content=b"x" * 101, headers=headers)
         counted = await client.post("/api/runs", content=pieces(), headers=headers)
-        return [told.status_code, counted.status_code]
+        return [declared.status_code, counted.status_code]
 
-    assert talk(application(folder, bounds=bounds), story) == [413, 413]
+    assert with_client(application(folder, bounds=bounds), session) == [413, 413]
 
 
-def test_what_an_address_may_ask_grows_back() -> None:
+def test_the_rate_limit_of_an_address_recovers() -> None:
     """A limit that never ends is an outage."""
     from veilgrid.web.middleware import Guard
 
     now = 0.0
     guard = Guard(lambda *_: None, Bounds(requests_per_s=2.0, burst_count=3), [], None, lambda: now)  # type: ignore[arg-type,return-value]
-    assert [guard._has_room("a") for _ in range(4)] == [True, True, True, False]
-    assert guard._has_room("b")
+    assert [guard._is_within_rate("a") for _ in range(4)] == [True, True, True, False]
+    assert guard._is_within_rate("b")
     now = 0.5
-    assert [guard._has_room("a") for _ in range(2)] == [True, False]
+    assert [guard._is_within_rate("a") for _ in range(2)] == [True, False]
 
 
-def test_unknown_routes_and_methods_answer_in_the_asked_form(folder: Path) -> None:
+def test_unknown_routes_and_methods_respond_in_the_requested_format(folder: Path) -> None:
     """Scripts get JSON, people get a page."""
     app = application(folder)
     api, page, method = get(app, "/api/nothing", "/nothing", "/jobs/1/cancel")
@@ -319,7 +323,7 @@ def test_unknown_routes_and_methods_answer_in_the_asked_form(folder: Path) -> No
     assert re.search(r"<h1>", page.text)
 
 
-def test_a_bug_names_its_kind_and_nothing_else(
+def test_an_unexpected_error_reveals_only_its_type(
     folder: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The text of an unexpected error may hold anything."""
@@ -329,14 +333,14 @@ def test_a_bug_names_its_kind_and_nothing_else(
         raise RuntimeError(CANARY)
 
     monkeypatch.setattr(app.state.web.catalogue, "overview", broken)
-    (answer,) = get(app, "/api/runs")
-    assert answer.status_code == 500
-    assert "RuntimeError" in answer.text
-    assert CANARY not in answer.text
-    assert answer.headers["x-content-type-options"] == "nosniff"
+    (response,) = get(app, "/api/runs")
+    assert response.status_code == 500
+    assert "RuntimeError" in response.text
+    assert CANARY not in response.text
+    assert response.headers["x-content-type-options"] == "nosniff"
 
 
-def test_an_aggregate_without_a_memory_is_written_and_shown(tmp_path: Path) -> None:
+def test_an_aggregate_without_a_history_is_written_and_shown(tmp_path: Path) -> None:
     """The first thing that anybody aggregates has no history yet."""
     from veilgrid.cli import main
 

@@ -1,4 +1,4 @@
-"""The dashboard serves people who run a community, not only those who built it."""
+"""Everyday use of the dashboard: signing in, uploading tables and finding schedules."""
 
 import json
 from datetime import datetime
@@ -9,7 +9,7 @@ import httpx
 import pandas as pd
 import pytest
 
-from tests.support.web_client import TOKEN, WAITS, application, get, talk
+from tests.support.web_client import TOKEN, WAITS, application, get, with_client
 from veilgrid.plan.pipeline import plan_day
 from veilgrid.report.results import write_run
 from veilgrid.report.summary import record_of, summary_of
@@ -21,7 +21,7 @@ FORM = {"scenario": "six-bus", "scheme": "central", "name": "mine"}
 
 
 def test_the_token_is_typed_once(folder: Path) -> None:
-    async def story(client: httpx.AsyncClient) -> None:
+    async def session(client: httpx.AsyncClient) -> None:
         first = await client.post("/plan", data={**FORM, "token": TOKEN})
         assert first.status_code == 303
         cookie = first.headers["set-cookie"].lower()
@@ -35,27 +35,27 @@ def test_the_token_is_typed_once(folder: Path) -> None:
         second = await client.post("/plan", data={**FORM, "name": "next", "token": key})
         assert second.status_code == 303
 
-    talk(application(folder, command=WAITS), story)
+    with_client(application(folder, command=WAITS), session)
 
 
 def test_a_cookie_alone_starts_nothing(folder: Path) -> None:
-    """A page of somebody else can make a browser send its cookie, but knows no key."""
+    """Another site can make a browser send its cookie, but does not know the form key."""
 
-    async def story(client: httpx.AsyncClient) -> None:
+    async def session(client: httpx.AsyncClient) -> None:
         await client.post("/plan", data={**FORM, "token": TOKEN})
         key = (await client.get("/plan")).text.split('type="hidden" value="')[1].split('"')[0]
         for token in ("", "guess", client.cookies["veilgrid"]):
-            answer = await client.post("/plan", data={**FORM, "name": "evil", "token": token})
-            assert answer.status_code == 401
+            response = await client.post("/plan", data={**FORM, "name": "evil", "token": token})
+            assert response.status_code == 401
         client.cookies.clear()
-        answer = await client.post("/plan", data={**FORM, "name": "evil", "token": key})
-        assert answer.status_code == 401
+        response = await client.post("/plan", data={**FORM, "name": "evil", "token": key})
+        assert response.status_code == 401
 
-    talk(application(folder, command=WAITS), story)
+    with_client(application(folder, command=WAITS), session)
 
 
-def test_a_wrong_token_is_told_and_what_was_typed_stays(folder: Path) -> None:
-    async def story(client: httpx.AsyncClient) -> None:
+def test_a_wrong_token_is_reported_and_the_form_keeps_its_values(folder: Path) -> None:
+    async def session(client: httpx.AsyncClient) -> None:
         wrong = await client.post("/plan", data={**FORM, "token": "mistyped"})
         none = await client.post("/plan", data={**FORM, "token": ""})
         assert (wrong.status_code, none.status_code) == (401, 401)
@@ -65,13 +65,13 @@ def test_a_wrong_token_is_told_and_what_was_typed_stays(folder: Path) -> None:
         assert 'value="central" checked' in wrong.text
         assert "mistyped" not in wrong.text
 
-    talk(application(folder), story)
+    with_client(application(folder), session)
 
 
 def test_after_a_restart_an_open_page_sees_what_happens() -> None:
-    """It asks for what follows event 500 of a server that ended; the new one has three."""
+    """The page resumes after event 500, but the restarted server has only three events."""
 
-    async def story() -> bytes:
+    async def session() -> bytes:
         feed = EventFeed()
         for number in range(3):
             feed.publish(Event(kind="note", source="day", text=f"event {number}"))
@@ -82,14 +82,14 @@ def test_after_a_restart_an_open_page_sees_what_happens() -> None:
 
     import asyncio
 
-    assert b"event 2" in asyncio.run(story())
+    assert b"event 2" in asyncio.run(session())
 
 
 def test_a_finished_job_does_not_run_any_more() -> None:
     feed = EventFeed()
     feed.publish(Event(kind="iteration", source="job 1", status="running", iteration=7))
     feed.publish(Event(kind="job", source="job 1", status="done"))
-    assert [one.event.status for one in feed.live().latest] == ["done"]
+    assert [entry.event.status for entry in feed.live().latest] == ["done"]
 
 
 def test_a_large_result_makes_a_page_that_loads(tmp_path: Path) -> None:
@@ -116,12 +116,12 @@ def test_an_infeasible_day_says_why(tmp_path: Path) -> None:
     assert "no plan" in listed.text
 
 
-def test_each_site_has_its_schedule_to_look_at_and_to_take_along(folder: Path) -> None:
-    """Its numbers are those of the run, in the file that the run wrote as well."""
+def test_each_site_has_its_schedule_as_a_page_and_as_a_download(folder: Path) -> None:
+    """The page and the download equal the file that the run has written."""
     (run,) = get(application(folder), "/api/runs/june/central")
     sites: list[str] = run.json()["sites"]
     number = sites.index("village")
-    page, told, file, none = get(
+    page, api, file, none = get(
         application(folder),
         f"/sites/{number}/june/central",
         f"/api/sites/{number}/june/central",
@@ -133,16 +133,16 @@ def test_each_site_has_its_schedule_to_look_at_and_to_take_along(folder: Path) -
     assert file.text == written
     assert "village.csv" in file.headers["content-disposition"]
     table = pd.read_csv(folder / "june" / "central" / "sites" / "village.csv")
-    found: dict[str, Any] = told.json()
-    demand = found["columns"].index("net demand (kW)")
-    shown = [row[demand] for row in found["rows"]]
+    view: dict[str, Any] = api.json()
+    demand = view["columns"].index("net demand (kW)")
+    shown = [row[demand] for row in view["rows"]]
     assert shown == pytest.approx(table["net_demand_kw"].tolist())
     assert "battery-village" in page.text
     assert "Saves" in page.text
 
 
 def test_the_first_page_leads_to_the_plan_of_today(folder: Path) -> None:
-    """Of a folder with plans of many days, the community asks for this one first."""
+    """In a folder with many plans, today's is the one that users look for first."""
     before, listed = get(application(folder), "/", "/api/runs")
     assert "Today's plan" not in before.text
     assert {run["start"] for run in listed.json()["runs"]} == {"2026-05-04T00:00:00+02:00"}
@@ -165,34 +165,34 @@ def _tables(**changed: bytes) -> list[tuple[str, tuple[str, bytes]]]:
 
 
 def test_a_folder_of_tables_becomes_a_day_that_can_be_planned(tmp_path: Path) -> None:
-    async def story(client: httpx.AsyncClient) -> None:
-        given = {"token": TOKEN, "folder": "mine"}
-        kept = await client.post("/scenarios", data=given, files=_tables())
-        assert kept.status_code == 201, kept.text
-        assert '<option value="mine" selected>' in kept.text
-        assert 'type="password"' not in kept.text, "the token was typed a moment ago"
-        again = await client.post("/scenarios", data=given, files=_tables())
+    async def session(client: httpx.AsyncClient) -> None:
+        form = {"token": TOKEN, "folder": "mine"}
+        saved = await client.post("/scenarios", data=form, files=_tables())
+        assert saved.status_code == 201, saved.text
+        assert '<option value="mine" selected>' in saved.text
+        assert 'type="password"' not in saved.text, "the token was typed a moment ago"
+        again = await client.post("/scenarios", data=form, files=_tables())
         assert (again.status_code, "mine already exists" in again.text) == (422, True)
         assert 'type="password"' not in again.text
 
-    talk(application(tmp_path), story)
+    with_client(application(tmp_path), session)
     assert open_scenario(tmp_path / "mine").name == "six-bus"
 
 
-def test_a_broken_table_is_named_and_nothing_is_kept(tmp_path: Path) -> None:
-    async def story(client: httpx.AsyncClient) -> None:
-        given = {"token": TOKEN, "folder": "mine"}
+def test_a_broken_table_is_named_and_nothing_is_saved(tmp_path: Path) -> None:
+    async def session(client: httpx.AsyncClient) -> None:
+        form = {"token": TOKEN, "folder": "mine"}
         broken = _tables(devices=b"device,bus,kind\nx,mill,windmill\n")
-        answer = await client.post("/scenarios", data=given, files=broken)
-        assert answer.status_code == 422
-        assert "devices.csv row 2, column kind" in answer.text
+        response = await client.post("/scenarios", data=form, files=broken)
+        assert response.status_code == 422
+        assert "devices.csv row 2, column kind" in response.text
         for token in ("", "guess"):
-            answer = await client.post("/scenarios", data={"token": token}, files=_tables())
-            assert answer.status_code == 401
+            response = await client.post("/scenarios", data={"token": token}, files=_tables())
+            assert response.status_code == 401
         outside = await client.post(
-            "/scenarios", data={**given, "folder": "../mine"}, files=_tables()
+            "/scenarios", data={**form, "folder": "../mine"}, files=_tables()
         )
         assert outside.status_code == 422
 
-    talk(application(tmp_path / "served"), story)
+    with_client(application(tmp_path / "served"), session)
     assert not list(tmp_path.rglob("*.csv"))

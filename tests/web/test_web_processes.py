@@ -1,4 +1,4 @@
-"""A deployment's processes and how they are, asked where they answer."""
+"""The dashboard's view of a deployment's processes, from their health endpoints."""
 
 import json
 import re
@@ -22,48 +22,49 @@ Running = dict[str, tuple[Board, StatusServer]]
 
 @pytest.fixture
 def deployment(tmp_path: Path) -> Path:
-    """A host of a coop that has joined, and the deployment that it has joined."""
+    """Return a deployment in which another organisation runs one party."""
     coop, folder = tmp_path / "coop", tmp_path / "dso"
     joined = ["join", str(coop), "--role", "party", "--host", "10.0.0.2"]
     assert cli.main(joined, standalone_mode=False) == 0
-    given = ["--scheme", "sealed", "--request", str(coop / "coop.request")]
+    options = ["--scheme", "sealed", "--request", str(coop / "coop.request")]
     assert (
-        cli.main(["init", str(folder), "--scenario", "six-bus", *given], standalone_mode=False) == 0
+        cli.main(["init", str(folder), "--scenario", "six-bus", *options], standalone_mode=False)
+        == 0
     )
     return folder
 
 
 @pytest.fixture
 def running(deployment: Path) -> Iterator[Running]:
-    """What processes of this host answer with, on free ports that their files name."""
-    with ExitStack() as held:
-        found = {}
+    """Serve the status of each local process on a free port, which its file names."""
+    with ExitStack() as stack:
+        servers = {}
         for file in sorted((deployment / "nodes").glob("*.toml")):
             if (deployment / "keys" / f"{file.stem}.seed").exists():
                 board = Board(file.stem, file.stem.split("-")[0])
-                server = held.enter_context(StatusServer(board, "127.0.0.1:0"))
+                server = stack.enter_context(StatusServer(board, "127.0.0.1:0"))
                 text = re.sub('status = ".*"', f'status = "{server.address}"', file.read_text())
                 file.write_text(text)
-                found[file.stem] = board, server
-        yield found
+                servers[file.stem] = board, server
+        yield servers
 
 
-def _told(watch: ProcessWatch, folder: Path) -> tuple[dict[str, Any], str]:
-    answer, page = get(application(folder, watch=watch), "/api/processes", "/processes")
-    assert (answer.status_code, page.status_code) == (200, 200)
-    return {one["node"]: one for one in answer.json()["processes"]}, page.text
+def _show(watch: ProcessWatch, folder: Path) -> tuple[dict[str, Any], str]:
+    response, page = get(application(folder, watch=watch), "/api/processes", "/processes")
+    assert (response.status_code, page.status_code) == (200, 200)
+    return {entry["node"]: entry for entry in response.json()["processes"]}, page.text
 
 
 def test_each_process_is_shown_with_whom_it_waits_for(deployment: Path, running: Running) -> None:
     board = running["site-1"][0]
     board.update(day="six-bus", state="waiting", missing={"coop-party": "coop-party: refused"})
     watch = ProcessWatch(deployment)
-    watch.look()
-    told, page = _told(watch, deployment)
-    assert {node for node, one in told.items() if one["answers"]} == set(running)
-    site, party = told["site-1"], told["coop-party"]
+    watch.poll()
+    view, page = _show(watch, deployment)
+    assert {node for node, entry in view.items() if entry["answers"]} == set(running)
+    site, party = view["site-1"], view["coop-party"]
     assert (site["role"], site["organisation"], site["day"]) == ("site", "dso", "six-bus")
-    assert [(one["peer"], one["reason"]) for one in site["waits_for"]] == [
+    assert [(entry["peer"], entry["reason"]) for entry in site["waits_for"]] == [
         ("coop-party", "coop-party: refused")
     ]
     assert (party["answers"], party["organisation"]) == (None, "coop")
@@ -71,10 +72,10 @@ def test_each_process_is_shown_with_whom_it_waits_for(deployment: Path, running:
     assert "waits for others" in page
     since = site["waits_for"][0]["since"]
     board.update(state="planning", missing={"coop-party": "coop-party is silent"})
-    watch.look()
-    site = _told(watch, deployment)[0]["site-1"]
+    watch.poll()
+    site = _show(watch, deployment)[0]["site-1"]
     assert site["state"] == "planning"
-    assert site["waits_for"][0]["since"] == since, "it waits since it began to"
+    assert site["waits_for"][0]["since"] == since, "the wait keeps its start time"
 
 
 def test_a_process_that_ended_is_shown_with_when_it_was_seen(
@@ -82,18 +83,20 @@ def test_a_process_that_ended_is_shown_with_when_it_was_seen(
 ) -> None:
     running["site-1"][0].update(day="six-bus", state="planning")
     watch = ProcessWatch(deployment)
-    watch.look()
-    seen = _told(watch, deployment)[0]["site-1"]["seen"]
+    watch.poll()
+    seen = _show(watch, deployment)[0]["site-1"]["seen"]
     assert seen
     server = running["site-1"][1]
     server.__exit__()
-    watch.look()
-    told, page = _told(watch, deployment)
-    ended = told["site-1"]
+    watch.poll()
+    view, page = _show(watch, deployment)
+    ended = view["site-1"]
     assert (ended["answers"], ended["seen"], ended["state"]) == (False, seen, "planning")
     assert "1 of" in page
     assert "last seen" in page
-    assert all(one["answers"] for node, one in told.items() if node in running and one != ended)
+    assert all(
+        entry["answers"] for node, entry in view.items() if node in running and entry != ended
+    )
 
 
 def test_another_program_on_the_address_is_not_taken_for_the_process(
@@ -101,41 +104,41 @@ def test_another_program_on_the_address_is_not_taken_for_the_process(
 ) -> None:
     running["site-1"][0].status = Board("site-9", "site").status
     watch = ProcessWatch(deployment)
-    watch.look()
-    told, page = _told(watch, deployment)
-    assert (told["site-1"]["answers"], told["site-1"]["seen"]) == (False, "")
-    assert "site-9 answers on" in told["site-1"]["problem"]
+    watch.poll()
+    view, page = _show(watch, deployment)
+    assert (view["site-1"]["answers"], view["site-1"]["seen"]) == (False, "")
+    assert "site-9 answers on" in view["site-1"]["problem"]
     assert "not seen since" in page
 
 
-def test_a_folder_without_a_deployment_is_refused(tmp_path: Path) -> None:
+def test_a_folder_without_a_deployment_is_rejected(tmp_path: Path) -> None:
     with pytest.raises(InputError, match="not a deployment folder"):
         ProcessWatch(tmp_path)
-    (answer,) = get(application(tmp_path), "/api/processes")
-    assert answer.status_code == 404
+    (response,) = get(application(tmp_path), "/api/processes")
+    assert response.status_code == 404
 
 
-def test_every_state_of_a_process_has_its_words(deployment: Path, running: Running) -> None:
+def test_every_state_of_a_process_has_a_description(deployment: Path, running: Running) -> None:
     watch, pages = ProcessWatch(deployment), []
     for state in STATES:
         running["site-1"][0].update(state=state)
-        watch.look()
-        pages.append(_told(watch, deployment)[1])
+        watch.poll()
+        pages.append(_show(watch, deployment)[1])
     assert "computing aggregates" in pages[STATES.index("computing")]
 
 
-def test_a_committee_shows_what_it_has_signed_and_nothing_else(tmp_path: Path) -> None:
+def test_a_committee_shows_only_signed_results(tmp_path: Path) -> None:
     table, folder = tmp_path / "meters.csv", tmp_path / "street"
     table.write_text("source,tier,lower,upper\na,dso,0,9\nb,dso,0,9\nc,dso,0,9\n")
-    given = ["committee", "init", str(folder), "--sources", str(table), "--function", "sum"]
-    assert cli.main(given, standalone_mode=False) == 0
+    arguments = ["committee", "init", str(folder), "--sources", str(table), "--function", "sum"]
+    assert cli.main(arguments, standalone_mode=False) == 0
     parties = [read_settings(path) for path in (folder / "nodes").glob("party-*")]
 
-    def line(number: int, **told: Any) -> str:
-        usual = {"committee": "street", "round": number, "time": 900 * number, "function": "sum"}
+    def line(number: int, **view: Any) -> str:
+        common = {"committee": "street", "round": number, "time": 900 * number, "function": "sum"}
         late = [{"source": "<c>", "reason": "no reading in time"}]
-        text = json.dumps({**usual, "accepted": 2, "rejected": late, **told})
-        signed = {one.node: one.signer().sign(FIGURE, text.encode()).hex() for one in parties}
+        text = json.dumps({**common, "accepted": 2, "rejected": late, **view})
+        signed = {party.node: party.signer().sign(FIGURE, text.encode()).hex() for party in parties}
         return f'{{"figure":{text},"signatures":{json.dumps(signed)}}}\n'
 
     def shown() -> list[Any]:
@@ -146,8 +149,8 @@ def test_a_committee_shows_what_it_has_signed_and_nothing_else(tmp_path: Path) -
     forged, unfinished = line(3, value=7.5).replace("7.5", "9.5"), line(4, value=8)[:40]
     (folder / "figures").mkdir()
     (folder / "figures" / "party-1.jsonl").write_text("".join([*lines, forged, unfinished]))
-    answer, page = shown()
-    told = answer.json()
-    assert (told["facts"][0]["value"], told["refused"]) == ("7.25", 1)
-    assert told["pictures"][0]["figure"]["data"][0]["y"] == [None, 7.25]
+    response, page = shown()
+    view = response.json()
+    assert (view["facts"][0]["value"], view["refused"]) == ("7.25", 1)
+    assert view["pictures"][0]["figure"]["data"][0]["y"] == [None, 7.25]
     assert "no reading in time: &lt;c&gt;" in page.text

@@ -34,13 +34,13 @@ def read_addresses(file: File, members: list[str], notes: Notes) -> dict[str, Ad
     InputError
         With all errors in the table.
     """
-    wanted = Wanted(required=("member",), optional=tuple(_COLUMNS)[1:], also=_COLUMNS)
-    table = read_table(file.name, file.data, wanted, notes)
+    schema = Wanted(required=("member",), optional=tuple(_COLUMNS)[1:], also=_COLUMNS)
+    table = read_table(file.name, file.data, schema, notes)
     if table is None:
         raise InputError(notes.findings)
     check_strangers(table, tuple(_COLUMNS), notes)
     if ISSUER in members:
-        problem = f"cannot tell the member called {ISSUER} from the community"
+        problem = f"cannot distinguish the member called {ISSUER} from the community"
         notes.fault(file.name, problem, "rename that member")
     addresses: dict[str, Address] = {}
     for row in table.rows:

@@ -4,8 +4,6 @@
 ones. Each has ``terms.json``, ``bill.json`` and one JSON file for each member in ``statements``.
 """
 
-import shutil
-import tempfile
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, replace
 from datetime import UTC, datetime
@@ -18,6 +16,7 @@ from veilgrid.billing.statements import Bill, Statement
 from veilgrid.billing.terms import TERMS_FORMAT, BillingTerms
 from veilgrid.billing.totals import Reconciliation
 from veilgrid.errors import Finding, InputError
+from veilgrid.files import PRIVATE_FOLDER, atomic_folder
 from veilgrid.tables.reader import several
 
 TERMS_FILE: Final = "terms.json"
@@ -127,7 +126,9 @@ def close_period(
         BILL_FORMAT, bill.revision, bill.statements, bill.reconciliation, bill.remarks
     )
     files = {TERMS_FILE: encode(bill.terms), BILL_FILE: encode(stored)}
-    files |= {f"statements/{one.file_stem}.json": encode(one) for one in bill.statements}
+    files |= {
+        f"statements/{statement.file_stem}.json": encode(statement) for statement in bill.statements
+    }
     _write_folder(folder, files | dict(render(bill)))
     return ClosedBill(bill, folder, is_new=True)
 
@@ -183,18 +184,18 @@ def _span(terms: BillingTerms) -> list[datetime]:
     return [horizon.local_time(at).astimezone(UTC) for at in (0, horizon.interval_count)]
 
 
-def _check_overlap(terms: BillingTerms, archive: Path, own: Path) -> None:
+def _check_overlap(terms: BillingTerms, archive: Path, period_folder: Path) -> None:
     start, end = _span(terms)
     for path in sorted(archive.glob(f"[0-9]*/{TERMS_FILE}")):
         other_start, other_end = _span(load_terms(path))
-        if path.parent != own and start < other_end and other_start < end:
+        if path.parent != period_folder and start < other_end and other_start < end:
             problem = f"is closed and overlaps the period {terms.period()}"
             advice = "bill exactly that period to correct it, or choose other days with --from"
             raise InputError([Finding(str(path.parent), problem, advice)])
 
 
 def _is_unchanged(closed: Bill, new: Bill) -> bool:
-    terms = [msgspec.structs.replace(one.terms, party_keys=()) for one in (closed, new)]
+    terms = [msgspec.structs.replace(bill.terms, party_keys=()) for bill in (closed, new)]
     return terms[0] == terms[1] and all(
         old.totals.estimated_intervals == now.totals.estimated_intervals
         and now.issuer in (None, old.issuer)
@@ -231,12 +232,7 @@ def _as_correction(bill: Bill, closed: Bill, folder: Path) -> Bill:
 
 def _write_folder(folder: Path, files: Mapping[str, bytes]) -> None:
     """Create the folder in one step, readable by its owner only; never replace one."""
-    folder.parent.mkdir(parents=True, exist_ok=True)
-    partial = Path(tempfile.mkdtemp(prefix=".part-", dir=folder.parent))
-    try:
+    with atomic_folder(folder, mode=PRIVATE_FOLDER) as partial:
         (partial / "statements").mkdir()
         for name, content in files.items():
             (partial / name).write_bytes(content)
-        partial.rename(folder)
-    finally:
-        shutil.rmtree(partial, ignore_errors=True)

@@ -32,7 +32,7 @@ _SECOND_NS: Final = 10**9
 
 
 class Roster(msgspec.Struct, frozen=True, kw_only=True):
-    """Who takes part in a run. The parties' verification keys are part of the billing terms.
+    """The participants of a run. The parties' verification keys are part of the billing terms.
 
     Attributes
     ----------
@@ -68,7 +68,7 @@ class Roster(msgspec.Struct, frozen=True, kw_only=True):
         return keys | {self.operator: self.operator_key}
 
     def round(self, call: Call, session: bytes) -> protocol.Round:
-        """Return what a submission needs to know about a called round."""
+        """Return the parameters of a called round that a submission needs."""
         keys = tuple(self.box_keys[index - 1] for index in call.members)
         return protocol.Round(session, call.degree, keys)
 

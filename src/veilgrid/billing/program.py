@@ -116,7 +116,7 @@ def _divide(
 
 @dataclass(frozen=True)
 class _Satisfied:
-    """Who is satisfied at one level: bits by block, and two sums by interval."""
+    """The members that are satisfied at one level: bits by block, and two sums by interval."""
 
     bits: list[Shares]
     drawn: Shares
@@ -185,7 +185,10 @@ class _Community:
             self.drawn[row] = _scale(average.claim(self.bound), self.presence[row].astype(np.int64))
 
     def satisfied(self, energy: Shares, weight: Shares | None = None) -> Steps[_Satisfied]:
-        """Find who draws less than its part of ``energy / weight``; the default is all weight."""
+        """Find the members whose part of ``energy / weight`` covers their draw.
+
+        By default, ``weight`` is the sum of all weights.
+        """
         bits, drawn_sum, open_weight = [], self.zeros, self.zeros
         for rows in self._blocks():
             drawn, weights = concatenate(self.drawn[row] for row in rows), self._weights_of(rows)
@@ -221,7 +224,7 @@ class _Community:
 
     def add_up(self, rule: "_Rule") -> Steps[Shares]:
         """Apply the rule to every reading and return the totals of all members."""
-        mpc, one, totals = self.mpc, 2**self.fraction_bits, []
+        mpc, scale, totals = self.mpc, 2**self.fraction_bits, []
         unit = np.full(self.intervals, 10**PRICE_DECIMALS, np.int64)
         prices = np.array([self.terms.buy, self.terms.sell])
         buy, sell = np.rint(prices * 10**PRICE_DECIMALS).astype(np.int64)
@@ -233,12 +236,14 @@ class _Community:
                 received = yield from mpc.multiply(drawn, rule.ratio.tile(len(rows)))
             if rule.level is not None:
                 received += _scale(rule.level.tile(len(rows)), self._weights_of(rows))
-                received += yield from mpc.multiply(rule.satisfied[number], drawn * one - received)
+                received += yield from mpc.multiply(
+                    rule.satisfied[number], drawn * scale - received
+                )
             supplied = yield from mpc.multiply(fed_in, rule.supplied.tile(len(rows)))
             # Shared energy never exceeds the reading that it is a part of.
-            blocks = (drawn * one, fed_in * one, received, supplied)
+            blocks = (drawn * scale, fed_in * scale, received, supplied)
             for index in range(len(rows)):
-                series = [self._row(block, index).claim(self.bound * one) for block in blocks]
+                series = [self._row(block, index).claim(self.bound * scale) for block in blocks]
                 totals += [values.weighted_sum(unit) for values in series]
                 totals += map(Shares.weighted_sum, series, (buy, sell, buy, sell))
         return concatenate(totals)
@@ -246,7 +251,7 @@ class _Community:
 
 @dataclass(frozen=True)
 class _Rule:
-    """What a key gives by interval; ``supplied`` is the fraction of the feed-in that is shared."""
+    """A key's factors by interval; ``supplied`` is the fraction of the feed-in that is shared."""
 
     supplied: Shares
     ratio: Shares | None = None
@@ -264,25 +269,27 @@ def _static_or_hybrid(community: _Community, demand: Shares, generation: Shares)
     mpc, weight_sums, bits = community.mpc, community.weight_sums, community.fraction_bits
     state = yield from community.satisfied(generation)
     # These three amounts are multiplied by the sum of the weights, which keeps them integers.
-    available, wanted = _scale(generation, weight_sums), _scale(demand, weight_sums)
+    available, required = _scale(generation, weight_sums), _scale(demand, weight_sums)
     allocated = yield from mpc.multiply(state.open_weight, generation)
     allocated = (allocated + _scale(state.drawn, weight_sums)).claim(available.bound)
     if community.terms.key == "static":
         (supplied,) = yield from community.ratios([allocated], [available])
-        ratio, offered, kept_bits = None, generation, 0
+        ratio, offered, offer_bits = None, generation, 0
     else:
-        shared = yield from _minimum(mpc, available, wanted)
-        unmet = (wanted - allocated).claim(wanted.bound)
+        shared = yield from _minimum(mpc, available, required)
+        unmet = (required - allocated).claim(required.bound)
         ratio, supplied = yield from community.ratios(
             [shared - allocated, shared], [unmet, available]
         )
         # A ratio is at most one, except that 0 / 0 is almost two; it is then of no consequence.
         ratio = yield from _minimum(mpc, ratio, community.zeros + 2**bits)
         offered = yield from mpc.multiply(generation, (2**bits - ratio).claim(2**bits))
-        kept_bits = min(12, bits - 1)
-        offered = yield from mpc.truncate(offered, bits - kept_bits)
+        offer_bits = min(12, bits - 1)
+        offered = yield from mpc.truncate(offered, bits - offer_bits)
     level_max = offered.bound // int(weight_sums.min()) + 1
-    level = yield from _divide(mpc, offered, mpc.constant(weight_sums), level_max, bits - kept_bits)
+    level = yield from _divide(
+        mpc, offered, mpc.constant(weight_sums), level_max, bits - offer_bits
+    )
     return _Rule(supplied, ratio, level, state.bits)
 
 

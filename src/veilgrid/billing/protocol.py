@@ -85,7 +85,7 @@ class Proof(msgspec.Struct, frozen=True):
 
 
 class OpenedResult(msgspec.Struct, frozen=True, tag=True):
-    """What the operator learns: the totals, and a proof for each member in the terms' order."""
+    """The operator's result: the totals, and a proof for each member in the terms' order."""
 
     totals: PeriodTotals
     proofs: list[Proof]
@@ -104,7 +104,7 @@ def readings_client(terms: BillingTerms, member: str) -> str:
 def enrol(
     terms: BillingTerms, member_keys: Mapping[str, bytes], operator_key: bytes
 ) -> dict[str, Enrolled]:
-    """Return who may submit what, given the verification keys of members and operator."""
+    """Return the key and the length of each permitted submission, by client name."""
     digest, size = terms.digest(), terms.horizon.interval_count + 1
     clients = {client_name(digest, _SUBSTATION): Enrolled(operator_key, size)}
     for member in terms.members:
@@ -156,8 +156,12 @@ def submit_operator(
         if substation_kwh is None
         else np.append(to_micro(substation_kwh), 1)
     )
-    made = {name: _submit(round_, name, one, signer, randomness) for name, one in inputs.items()}
-    return [pair[0] for pair in made.values()], {name: pair[1] for name, pair in made.items()}
+    submitted = {
+        name: _submit(round_, name, values, signer, randomness) for name, values in inputs.items()
+    }
+    return [pair[0] for pair in submitted.values()], {
+        name: pair[1] for name, pair in submitted.items()
+    }
 
 
 def billing_program(terms: BillingTerms, mailbox: Mailbox) -> Program:

@@ -20,7 +20,7 @@ from veilgrid.tables.units import stem_and_unit, unit_of, written
 
 _GAP: Final = re.compile(r"|-|–|n/?a|#n/a|nan|null", re.IGNORECASE)
 _REGISTER_ROWS_MIN: Final = 20
-_USUAL_KW: Final = (0.005, 50.0)
+_HOUSEHOLD_KW: Final = (0.005, 50.0)
 """A member whose average power lies outside this range gets a warning."""
 _UNIT_ADVICE: Final = "end the file's name with its unit, as in readings_kwh.csv"
 
@@ -46,8 +46,8 @@ def raise_errors(notes: Notes) -> None:
 
 def readings_file(name: str, data: bytes, unit: str = "", notes: Notes | None = None) -> File:
     """Return a file with the unit that its name contains, or else with the given unit."""
-    words = re.split(r"[\W_]+", name)[1:]
-    units = {written(stem_and_unit(f"readings_{word}")[1]) for word in words} - {""}
+    parts = re.split(r"[\W_]+", name)[1:]
+    units = {written(stem_and_unit(f"readings_{part}")[1]) for part in parts} - {""}
     stated = units.pop() if len(units) == 1 else ""
     if stated and unit and unit_of(stated) != unit_of(unit) and notes is not None:
         problem = f"is {unit}, but is not used because the name of {name} states {stated}"
@@ -115,7 +115,7 @@ def read_readings(
     if not file.unit:
         # The assumed unit makes no difference if the header or the cells state their own.
         other = _read(replace(file, unit="Wh"), names, horizon, Notes())
-        values = [np.array(list(one.net_kwh.values())) for one in (readings, other)]
+        values = [np.array(list(variant.net_kwh.values())) for variant in (readings, other)]
         is_assumed = not np.array_equal(values[0], values[1], equal_nan=True)
         if is_assumed and default_unit:
             notes.remark(file.name, f"states no unit and is read in {default_unit}", _UNIT_ADVICE)
@@ -131,10 +131,12 @@ def explain_for_billing(findings: Sequence[Finding], horizon: Horizon) -> list[F
     if not horizon.time_zone:
         advice += "; if the clocks change in it, name the time zone with --zone"
     return [
-        Finding(one.where, one.problem.replace("the scenario", "the billing period"), advice)
-        if "scenario.toml" in one.advice or "has one row" in one.advice
-        else one
-        for one in findings
+        Finding(
+            finding.where, finding.problem.replace("the scenario", "the billing period"), advice
+        )
+        if "scenario.toml" in finding.advice or "has one row" in finding.advice
+        else finding
+        for finding in findings
     ]
 
 
@@ -193,7 +195,7 @@ def warn_of_unusual_size(readings: Readings, hours: float, notes: Notes) -> None
         for name, net_kwh in readings.net_kwh.items()
         if np.nan_to_num(net_kwh).any()
     }
-    low, high = _USUAL_KW
+    low, high = _HOUSEHOLD_KW
     typical_kw = float(np.median(list(means_kw.values()) or [low]))
     if not low <= typical_kw <= high:
         problem = f"gives the median member an average power of {typical_kw:.3g} kW"

@@ -174,8 +174,8 @@ def read_own_readings(
     if len(members) == len(columns) == 1 and columns[0] not in others:
         names = {columns[0]: members[0]}
     table = read_readings(file, list(names), terms.horizon, notes)
-    own = {names[column]: values for column, values in table.net_kwh.items()}
-    return _member_series(Readings(table.file, own, table.lines), terms, notes)
+    by_member = {names[column]: values for column, values in table.net_kwh.items()}
+    return _member_series(Readings(table.file, by_member, table.lines), terms, notes)
 
 
 def _check_options(key: str, vat: float, power_max_kw: float, parties: int, unit: str) -> None:

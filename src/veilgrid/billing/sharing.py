@@ -54,7 +54,7 @@ class Charges:
 
     @property
     def total(self) -> Floats:
-        """What each member pays for energy in each interval."""
+        """Each member's cost of energy in each interval."""
         return self.grid_import + self.grid_export + self.received + self.supplied
 
 

@@ -88,7 +88,7 @@ class Statement(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def due_cents(self) -> int:
-        """What remains to be paid after the earlier statements of the period."""
+        """The amount that remains to be paid after the earlier statements of the period."""
         return self.total_cents - self.previous_cents
 
     @property
@@ -161,9 +161,9 @@ class Bill:
             "parties": len(terms.party_keys),
             "revision": self.revision,
             "members": [statement.to_dict() for statement in statements],
-            "shared_kwh": sum(one.totals.received for one in statements) / MICRO,
-            "total": sum(one.total_cents for one in statements) / 100,
-            "saving": sum(one.alone_cents - one.total_cents for one in statements) / 100,
+            "shared_kwh": sum(s.totals.received for s in statements) / MICRO,
+            "total": sum(s.total_cents for s in statements) / 100,
+            "saving": sum(s.alone_cents - s.total_cents for s in statements) / 100,
             "substation": meter
             and {
                 "difference_kwh": meter.difference / MICRO,

@@ -100,7 +100,9 @@ def read_prices(
     scenario = reader("kWh")
     per_mwh = read_tariff(scenario)
     notes.findings += explain_for_billing(scenario.notes.findings, horizon)
-    notes.remarks += [one for one in scenario.notes.remarks if "outside the" not in one.problem]
+    notes.remarks += [
+        warning for warning in scenario.notes.remarks if "outside the" not in warning.problem
+    ]
     raise_errors(notes)
     prices: Floats = (np.array(per_mwh) / 1000).round(PRICE_DECIMALS)
     advice = f"state the unit in the header, as in buy [{currency}/MWh]"

@@ -32,7 +32,7 @@ def has_offsets(table: Table) -> bool:
     """Return whether the table's first time states its offset from UTC."""
     if not table.rows or not {"date", "time", "end"} & set(table.header):
         return False
-    return any(one and one.tzinfo for one in times_of(time_labels(table)[1][0], date.max))
+    return any(moment and moment.tzinfo for moment in times_of(time_labels(table)[1][0], date.max))
 
 
 def infer_horizon(
@@ -66,7 +66,9 @@ def infer_horizon(
         advice = f"billing needs intervals of 1 to {minutes_max} whole minutes"
         raise InputError([Finding(table.file, problem, advice)])
     start, end = moments[0], moments[-1] + step
-    at_midnight = [one.astimezone(clock).time() == time() for one in (start - step, end - step)]
+    at_midnight = [
+        moment.astimezone(clock).time() == time() for moment in (start - step, end - step)
+    ]
     if column == "end" or all(at_midnight):  # The rows are labelled with their intervals' ends.
         start, end = start - step, end - step
     if first_day is not None:
@@ -75,7 +77,9 @@ def infer_horizon(
         end = datetime.combine(last_day + _DAY, time(), clock).astimezone(UTC)
     count = -((start - end) // step)
     if not 0 < count <= _INTERVALS_MAX or start > moments[-1] or end <= moments[0] - step:
-        first, last = (f"{one.astimezone(clock):%Y-%m-%d}" for one in (moments[0], moments[-1]))
+        first, last = (
+            f"{moment.astimezone(clock):%Y-%m-%d}" for moment in (moments[0], moments[-1])
+        )
         problem = f"has readings from {first} to {last}, which do not give a period to bill"
         raise InputError([Finding(table.file, problem, "check the dates, --from and --to")])
     return Horizon(
@@ -118,8 +122,8 @@ def _named_zone(name: str) -> ZoneInfo:
 
 def _zone_of_offsets(times: Sequence[datetime]) -> tzinfo:
     """Return the offset that the times state, or a zone that explains how it changes."""
-    if len({one.utcoffset() for one in times}) > 1 and all(one.tzinfo for one in times):
+    if len({moment.utcoffset() for moment in times}) > 1 and all(moment.tzinfo for moment in times):
         for zone in map(ZoneInfo, CHANGING_ZONES):
-            if all(one.astimezone(zone).utcoffset() == one.utcoffset() for one in times):
+            if all(moment.astimezone(zone).utcoffset() == moment.utcoffset() for moment in times):
                 return zone
     return times[0].tzinfo or UTC

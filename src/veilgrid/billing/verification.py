@@ -22,7 +22,7 @@ _TOLERANCE = 2
 
 @dataclass
 class Verification:
-    """What was confirmed, what is wrong, and what could not be checked."""
+    """The checks that have passed, those that have failed, and those that were not possible."""
 
     confirmed: list[str] = field(default_factory=list)
     problems: list[str] = field(default_factory=list)
@@ -71,7 +71,9 @@ def _check_amounts(statement: Statement, terms: BillingTerms, row: int) -> list[
         items = sorted({line.item for line in set(expected.lines) ^ set(statement.lines)})
         problems.append(f"these lines do not follow from the totals: {', '.join(items)}")
     for name in ("vat", "total", "alone"):
-        stated, right = (getattr(one, f"{name}_cents") / 100 for one in (statement, expected))
+        stated, right = (
+            getattr(version, f"{name}_cents") / 100 for version in (statement, expected)
+        )
         if stated != right:
             problems.append(f"the amount {name} is {stated:.2f}, but should be {right:.2f}")
     for part, whole in ((totals.received, totals.drawn), (totals.supplied, totals.fed_in)):
@@ -105,9 +107,9 @@ def _check_readings(statement: Statement, terms: BillingTerms, net_kwh: np.ndarr
         ("tariff value of the energy fed in", totals.fed_in_value, fed_in * terms.sell, currency),
     )
     problems = [
-        f"the {label} is {stated / MICRO:.6f} {unit}, but your readings give {own.sum():.6f}"
-        for label, stated, own, unit in comparisons
-        if abs(stated - own.sum() * MICRO) > _TOLERANCE
+        f"the {label} is {stated / MICRO:.6f} {unit}, but your readings give {metered.sum():.6f}"
+        for label, stated, metered, unit in comparisons
+        if abs(stated - metered.sum() * MICRO) > _TOLERANCE
     ]
     if problems and totals.estimated_intervals:
         problems.append("the statement rests on estimates; ask the operator for a correction")

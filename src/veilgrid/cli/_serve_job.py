@@ -2,7 +2,7 @@
 
     python -m veilgrid.cli._serve_job SCENARIO_FOLDER SCHEME RUN_FOLDER
 
-Ends when its standard input closes, so that it never outlives the server, and on SIGTERM.
+It exits on SIGTERM and when its standard input closes, so that it never outlives the server.
 """
 
 import os
@@ -25,8 +25,8 @@ from veilgrid.report.summary import is_wanted, record_of, summary_of
 from veilgrid.scenario.folders import open_scenario
 from veilgrid.web.events import Event
 
-TELL_INTERVAL_S = 0.1
-"""Iterations that follow each other faster are told in part."""
+PROGRESS_INTERVAL_S = 0.1
+"""The minimum time between two progress events."""
 
 
 def emit(event: Event) -> None:
@@ -42,7 +42,7 @@ def plan(scenario_folder: Path, scheme: str, target: Path) -> int:
     def sink(entry: Progress) -> None:
         nonlocal last
         now = time.monotonic()
-        if now - last >= TELL_INTERVAL_S:
+        if now - last >= PROGRESS_INTERVAL_S:
             last = now
             numbers = entry._asdict()
             emit(Event(kind="iteration", currency=scenario.currency, **numbers))
@@ -68,7 +68,7 @@ def plan(scenario_folder: Path, scheme: str, target: Path) -> int:
     return 0 if is_wanted(day_plan) else 1
 
 
-def _end_with_the_server() -> None:
+def _exit_with_server() -> None:
     def watch() -> None:
         while os.read(0, 1024):  # Not sys.stdin: its lock would be held when this process ends.
             pass
@@ -79,5 +79,5 @@ def _end_with_the_server() -> None:
 
 
 if __name__ == "__main__":
-    _end_with_the_server()
+    _exit_with_server()
     sys.exit(plan(Path(sys.argv[1]), sys.argv[2], Path(sys.argv[3])))

@@ -96,7 +96,7 @@ def serve(
     with _listen(host, port) as listener:
         url_host = f"[{host}]" if ":" in host else host
         url = f"http://{url_host}:{listener.getsockname()[1]}/"
-        is_open = not is_loopback(host)
+        is_exposed = not is_loopback(host)
         planning = Planning(token=token, schemes=tuple(SCHEMES), command=job_command)
         feed = EventFeed()
         app = create_app(
@@ -105,20 +105,20 @@ def serve(
             planning=None if read_only else planning,
             events=events or folder / EVENTS,
             hosts=(*LOOPBACK, host.lower(), *(name.lower() for name in names)),
-            reader=token if is_open else None,
+            reader=token if is_exposed else None,
             watch=watch,
         )
-        needed = is_open or not read_only
+        needs_token = is_exposed or not read_only
         if as_json:
             details = {"url": url, "folder": str(folder), "read_only": read_only}
-            printed_token = text if needed and token_file is None else None
+            printed_token = text if needs_token and token_file is None else None
             file = str(token_file) if token_file else None
             click.echo(json.dumps({**details, "token": printed_token, "token_file": file}))
         else:
             click.echo(f"dashboard: {url}")
-            if needed:
+            if needs_token:
                 click.echo(f"token: {text if token_file is None else f'in {token_file}'}")
-            if is_open:
+            if is_exposed:
                 click.echo(
                     "other machines can reach this address, without TLS; see docs/deploy.md 7"
                 )

@@ -117,7 +117,7 @@ def statement_html(statement: Statement, terms: BillingTerms) -> str:
 
 def accounts_html(bill: Bill) -> str:
     """Return the operator's table as one self-contained page."""
-    sums = {item: sum(one.cents(item) for one in bill.statements) for item in ITEMS}
+    sums = {item: sum(statement.cents(item) for statement in bill.statements) for item in ITEMS}
     template = _environment().get_template("accounts.html.j2")
     return template.render(
         bill=bill,

@@ -1,10 +1,10 @@
 """The dashboard as an ASGI application [docs/deploy.md 7].
 
     create_app(folder, feed)                       show the results below a folder, and live events
-    create_app(folder, feed, planning=Planning(…)) also plan scenarios, for whoever has the token
+    create_app(folder, feed, planning=Planning(…)) also let holders of the token plan scenarios
 
-A route under ``/api`` returns a structure of :mod:`veilgrid.web.model` as JSON; the page beside it
-renders the same structure. ``feed.publish(event)`` shows an event to everybody who looks
+A route under ``/api`` returns a structure of :mod:`veilgrid.web.model` as JSON, and the matching
+page renders the same structure. ``feed.publish(event)`` sends an event to all open pages
 (:mod:`veilgrid.web.events`); pass ``events=PATH`` to follow a file of events.
 """
 
@@ -42,21 +42,21 @@ from veilgrid.web.catalogue import Catalogue, Missing
 from veilgrid.web.committee import committee_view
 from veilgrid.web.events import HEARTBEAT_S, EventFeed, follow
 from veilgrid.web.host import HostFiles
-from veilgrid.web.jobs import Command, Job, Jobs, QueueFull, order_of
+from veilgrid.web.jobs import Command, Job, Jobs, QueueFull, parse_order
 from veilgrid.web.member import member_view
 from veilgrid.web.middleware import HEADERS, REPORT_POLICY, UPLOAD, Bounds, Guard, Token, bearer
 from veilgrid.web.model import Chart, Health, Process, Scenarios, Version
 from veilgrid.web.operator import operator_view
-from veilgrid.web.processes import LOOK_INTERVAL_S, ProcessWatch
-from veilgrid.web.upload import FILE_COUNT_MAX, files_of, keep
+from veilgrid.web.processes import POLL_INTERVAL_S, ProcessWatch
+from veilgrid.web.upload import FILE_COUNT_MAX, save_upload, uploaded_files
 from veilgrid.web.wording import FILTERS
 
 LOOPBACK = ("127.0.0.1", "localhost", "::1")
 SESSION = "veilgrid"
-"""Cookie of a browser that has shown the token; forms need their own key besides."""
+"""The session cookie of an authenticated browser. Forms also need an anti-forgery key."""
 FORM = "application/x-www-form-urlencoded"
-TYPED = ("scenario", "scheme", "name", "folder")
-"""Fields of the page that plans, which its address may fill in."""
+PREFILLED_FIELDS = ("scenario", "scheme", "name", "folder")
+"""The fields of the planning form that query parameters may fill in."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -102,21 +102,21 @@ def create_app(
     Parameters
     ----------
     folder
-        With what ``--out`` wrote; new runs are written into it.
+        The folder with the results of ``--out``. New runs are written into it.
     feed
-        Where live events come from; a silent one if None.
+        The source of live events. The default is an empty feed.
     planning
-        None: nothing can be started.
+        The settings for planning jobs, or None for a read-only server.
     events
-        A file to which somebody appends events.
+        A file of events that another process appends to.
     bounds
-        Of the listener.
+        The server's resource limits.
     hosts
-        Names by which this server is called.
+        The accepted values of the Host header.
     reader
         A token that every request needs, for a server that other machines reach.
     heartbeat_s : > 0
-        A silent stream says that it is there so often.
+        The interval of keep-alive comments on an idle event stream.
     watch
         The deployment whose processes, plans and bills are shown.
     clock
@@ -153,7 +153,7 @@ def _lifespan(
         if events is not None:
             state.tasks.append(asyncio.create_task(follow(events, state.feed)))
         if state.watch is not None:
-            state.tasks.append(asyncio.create_task(_look_again(state.watch)))
+            state.tasks.append(asyncio.create_task(_poll_processes(state.watch)))
         yield
         state.feed.close()
         for task in state.tasks:
@@ -166,11 +166,11 @@ def _lifespan(
     return running
 
 
-async def _look_again(watch: ProcessWatch) -> None:
-    """Ask a deployment's processes until cancelled."""
+async def _poll_processes(watch: ProcessWatch) -> None:
+    """Poll a deployment's processes until cancelled."""
     while True:
-        await asyncio.to_thread(watch.look)
-        await asyncio.sleep(LOOK_INTERVAL_S)
+        await asyncio.to_thread(watch.poll)
+        await asyncio.sleep(POLL_INTERVAL_S)
 
 
 def _routes() -> list[Route]:
@@ -218,10 +218,10 @@ def _routes() -> list[Route]:
     ]
 
 
-# -- answers ---------------------------------------------------------------------------
+# -- responses -------------------------------------------------------------------------
 
 
-def _of(request: Request) -> AppState:
+def _state(request: Request) -> AppState:
     state: AppState = request.app.state.web
     return state
 
@@ -234,7 +234,7 @@ def _json(value: object, status: int = 200, headers: dict[str, str] | None = Non
     return Response(msgspec.json.encode(value), status, headers, "application/json")
 
 
-def _answer(request: Request, value: Any, template: str, status: int = 200) -> Response:
+def _respond(request: Request, value: Any, template: str, status: int = 200) -> Response:
     """Return a structure as JSON, or as the page that renders it."""
     if _is_api(request):
         return _json(value, status)
@@ -252,8 +252,8 @@ def _page(request: Request, template: str, value: Any, status: int = 200, **more
             figures=embedded({picture.name: picture.figure for picture in pictures})
             if pictures
             else "",
-            can_start=_of(request).planning is not None,
-            has_processes=_of(request).watch is not None,
+            can_start=_state(request).planning is not None,
+            has_processes=_state(request).watch is not None,
             has_figures=_committee_folder(request) is not None,
             roles=_local_roles(request),
             template=template,
@@ -278,7 +278,9 @@ class Problems(msgspec.Struct, frozen=True):
     findings: list[Finding]
 
 
-def _refuse(request: Request, status: int, title: str, findings: Sequence[Finding]) -> Response:
+def _error_response(
+    request: Request, status: int, title: str, findings: Sequence[Finding]
+) -> Response:
     if _is_api(request):
         return _json({"findings": list(findings)}, status)
     return _page(request, "problem.html.j2", Problems(title, list(findings)), status)
@@ -287,47 +289,50 @@ def _refuse(request: Request, status: int, title: str, findings: Sequence[Findin
 async def _on_http(request: Request, error: Exception) -> Response:
     status = getattr(error, "status_code", 500)
     problem = str(getattr(error, "detail", "")) or "not possible"
-    answer = _refuse(request, status, problem, [Finding("request", problem)])
-    answer.headers.update(getattr(error, "headers", None) or {})
-    return answer
+    response = _error_response(request, status, problem, [Finding("request", problem)])
+    response.headers.update(getattr(error, "headers", None) or {})
+    return response
 
 
 async def _on_input(request: Request, error: Exception) -> Response:
     findings = error.findings if isinstance(error, InputError) else ()
     public_findings = [
-        Finding(_inside(request, f.where), _inside(request, f.problem), f.advice) for f in findings
+        Finding(_without_folder(request, f.where), _without_folder(request, f.problem), f.advice)
+        for f in findings
     ]
-    return _refuse(request, 422, "The request is not valid", public_findings)
+    return _error_response(request, 422, "The request is not valid", public_findings)
 
 
-def _inside(request: Request, text: str) -> str:
-    """Leave out where the served folder lies on this machine."""
-    return text.replace(f"{_of(request).catalogue.folder}/", "")
+def _without_folder(request: Request, text: str) -> str:
+    """Remove the served folder's absolute path from a message."""
+    return text.replace(f"{_state(request).catalogue.folder}/", "")
 
 
 async def _on_missing(request: Request, _error: Exception) -> Response:
     finding = Finding(
         "request", "this page or resource does not exist", "GET /api/runs lists the available runs"
     )
-    return _refuse(request, 404, "Not found", [finding])
+    return _error_response(request, 404, "Not found", [finding])
 
 
 async def _on_full(request: Request, _error: Exception) -> Response:
-    most = _of(request).bounds.queue_count
-    finding = Finding("queue", f"{most} jobs are already queued", "try again when one has finished")
-    answer = _refuse(request, 429, "The queue is full", [finding])
-    answer.headers["retry-after"] = "30"
-    return answer
+    limit = _state(request).bounds.queue_count
+    finding = Finding(
+        "queue", f"{limit} jobs are already queued", "try again when one has finished"
+    )
+    response = _error_response(request, 429, "The queue is full", [finding])
+    response.headers["retry-after"] = "30"
+    return response
 
 
 async def _on_bug(request: Request, error: Exception) -> Response:
-    """Name the kind of an error only: its text may hold anything."""
+    """Report only an unexpected error's type, because its message may contain secrets."""
     finding = Finding(
         "server", f"failed with {type(error).__name__}", "see the server's standard error"
     )
-    answer = _refuse(request, 500, "A bug in veilgrid", [finding])
-    answer.headers.update(HEADERS)  # This answer does not pass the guard.
-    return answer
+    response = _error_response(request, 500, "A bug in veilgrid", [finding])
+    response.headers.update(HEADERS)  # This response bypasses the middleware.
+    return response
 
 
 # -- reading ---------------------------------------------------------------------------
@@ -335,7 +340,7 @@ async def _on_bug(request: Request, error: Exception) -> Response:
 
 def _home(request: Request) -> Response:
     """Show the saved results if there are any, and otherwise the page of this host's role."""
-    overview, roles = _of(request).catalogue.overview(), _local_roles(request)
+    overview, roles = _state(request).catalogue.overview(), _local_roles(request)
     if not (overview.runs or overview.rounds or overview.comparisons or overview.by_processes):
         if "operator" in roles:
             return _operator(request)
@@ -345,13 +350,13 @@ def _home(request: Request) -> Response:
 
 
 def _local_roles(request: Request) -> Collection[str]:
-    watch = _of(request).watch
+    watch = _state(request).watch
     return () if watch is None else watch.local_roles
 
 
 def _host(request: Request, *roles: str) -> tuple[HostFiles, list[Process]]:
     """Return this host's files and the status of all processes, if it runs one of the roles."""
-    state = _of(request)
+    state = _state(request)
     if state.watch is None or state.watch.local_roles.isdisjoint(roles):
         problem = f"no {' or '.join(roles)} process of a deployment is on this host"
         raise HTTPException(404, f"{problem}; use `veilgrid serve --deployment DIR` where it runs")
@@ -361,12 +366,12 @@ def _host(request: Request, *roles: str) -> tuple[HostFiles, list[Process]]:
 def _member(request: Request) -> Response:
     query = request.query_params
     view = member_view(*_host(request, "site"), query.get("site", ""), query.get("day", ""))
-    return _answer(request, view, "member.html.j2")
+    return _respond(request, view, "member.html.j2")
 
 
 def _operator(request: Request) -> Response:
     view = operator_view(*_host(request, "operator"), request.query_params.get("day", ""))
-    return _answer(request, view, "operator.html.j2")
+    return _respond(request, view, "operator.html.j2")
 
 
 def _bill_file(request: Request) -> Response:
@@ -380,45 +385,45 @@ def _bill_file(request: Request) -> Response:
 
 
 def _overview(request: Request) -> Response:
-    return _answer(request, _of(request).catalogue.overview(), "runs.html.j2")
+    return _respond(request, _state(request).catalogue.overview(), "runs.html.j2")
 
 
 def _run(request: Request) -> Response:
     name = request.path_params["id"]
     with_figures = not _is_api(request) or request.query_params.get("figures") == "yes"
-    return _answer(
-        request, _of(request).catalogue.run(name, with_figures=with_figures), "run.html.j2"
+    return _respond(
+        request, _state(request).catalogue.run(name, with_figures=with_figures), "run.html.j2"
     )
 
 
 def _round(request: Request) -> Response:
-    return _answer(
-        request, _of(request).catalogue.round(request.path_params["id"]), "round_.html.j2"
+    return _respond(
+        request, _state(request).catalogue.round(request.path_params["id"]), "round_.html.j2"
     )
 
 
 def _compare(request: Request) -> Response:
     names = request.query_params.getlist("run")
     with_figures = not _is_api(request) or request.query_params.get("figures") == "yes"
-    comparison = _of(request).catalogue.comparison(names, with_figures=with_figures)
-    return _answer(request, comparison, "side.html.j2")
+    comparison = _state(request).catalogue.comparison(names, with_figures=with_figures)
+    return _respond(request, comparison, "side.html.j2")
 
 
 def _table(request: Request) -> Response:
     table, name = request.path_params["table"], request.path_params["id"]
-    text = _of(request).catalogue.table(name, table)
+    text = _state(request).catalogue.table(name, table)
     headers = {"content-disposition": f'attachment; filename="{table}.csv"'}
     return Response(text, headers=headers, media_type="text/csv; charset=utf-8")
 
 
 def _site(request: Request) -> Response:
     name, number = request.path_params["id"], request.path_params["number"]
-    return _answer(request, _of(request).catalogue.site(name, number), "site.html.j2")
+    return _respond(request, _state(request).catalogue.site(name, number), "site.html.j2")
 
 
 def _schedule(request: Request) -> Response:
     name, number = request.path_params["id"], request.path_params["number"]
-    site, schedule = _of(request).catalogue.schedule(name, number)
+    site, schedule = _state(request).catalogue.schedule(name, number)
     file = quote(file_names([site], "site")[0])
     headers = {"content-disposition": f"attachment; filename*=UTF-8''{file}.csv"}
     text = spreadsheet_csv(schedule)
@@ -426,26 +431,26 @@ def _schedule(request: Request) -> Response:
 
 
 def _report(request: Request) -> Response:
-    text = _of(request).catalogue.html(request.path_params["id"])
+    text = _state(request).catalogue.html(request.path_params["id"])
     headers = {"content-security-policy": REPORT_POLICY}
     return Response(text, headers=headers, media_type="text/html; charset=utf-8")
 
 
 def _live(request: Request) -> Response:
-    return _answer(request, _of(request).feed.live(), "live.html.j2")
+    return _respond(request, _state(request).feed.live(), "live.html.j2")
 
 
 def _processes(request: Request) -> Response:
-    watch = _of(request).watch
+    watch = _state(request).watch
     if watch is None:
         raise HTTPException(
             404, "no deployment is monitored; use `veilgrid serve --deployment DIR`"
         )
-    return _answer(request, watch.processes(), "processes.html.j2")
+    return _respond(request, watch.processes(), "processes.html.j2")
 
 
 def _committee_folder(request: Request) -> Path | None:
-    watch = _of(request).watch
+    watch = _state(request).watch
     return None if watch is None else watch.committee_folder
 
 
@@ -453,11 +458,11 @@ def _figures(request: Request) -> Response:
     folder = _committee_folder(request)
     if folder is None:
         raise HTTPException(404, "no committee is monitored; use `veilgrid serve --deployment DIR`")
-    return _answer(request, committee_view(folder), "committee.html.j2")
+    return _respond(request, committee_view(folder), "committee.html.j2")
 
 
 def _health(request: Request) -> Response:
-    state = _of(request)
+    state = _state(request)
     waiting = 0
     if state.jobs is not None:
         waiting = sum(job.status == "queued" for job in state.jobs.all().jobs)
@@ -470,14 +475,14 @@ def _version(_request: Request) -> Response:
 
 async def _events(request: Request) -> Response:
     """Stream events; ``limit`` ends the stream after that many."""
-    state = _of(request)
+    state = _state(request)
     if state.stream_count >= state.bounds.stream_count:
         raise HTTPException(503, "too many live streams are open", {"retry-after": "10"})
     last_id = request.headers.get("last-event-id") or request.query_params.get("after") or "0"
-    most = request.query_params.get("limit")
+    limit = request.query_params.get("limit")
     wrong = [
         Finding(name, "is not a whole number")
-        for name, text in (("after", last_id), ("limit", most or "0"))
+        for name, text in (("after", last_id), ("limit", limit or "0"))
         if not (text.isascii() and text.isdecimal() and len(text) < 16)
     ]
     if wrong:
@@ -490,7 +495,7 @@ async def _events(request: Request) -> Response:
             async for part in state.feed.stream(int(last_id), state.heartbeat_s):
                 yield part
                 sent += part.startswith(b"id:")
-                if most is not None and sent >= int(most):
+                if limit is not None and sent >= int(limit):
                     return
         finally:
             state.stream_count -= 1
@@ -500,7 +505,7 @@ async def _events(request: Request) -> Response:
 
 
 def _static(request: Request) -> Response:
-    static_file = _files().get(request.path_params["name"])
+    static_file = _static_files().get(request.path_params["name"])
     if static_file is None:
         raise Missing(request.path_params["name"])
     text, kind = static_file
@@ -511,7 +516,7 @@ def _static(request: Request) -> Response:
 
 
 def _scenarios(request: Request) -> Scenarios:
-    state = _of(request)
+    state = _state(request)
     schemes = list(state.planning.schemes) if state.planning else []
     known = [entry for entry, _ in state.catalogue.scenarios().values()]
     return Scenarios(known, schemes, state.planning is not None)
@@ -520,18 +525,20 @@ def _scenarios(request: Request) -> Scenarios:
 def _plan_page(request: Request) -> Response:
     if _is_api(request):
         return _json(_scenarios(request))
-    given = {key: request.query_params[key] for key in TYPED if key in request.query_params}
-    return _page(request, "plan.html.j2", _scenarios(request), given=given)
+    values = {
+        key: request.query_params[key] for key in PREFILLED_FIELDS if key in request.query_params
+    }
+    return _page(request, "plan.html.j2", _scenarios(request), given=values)
 
 
 def _jobs_of(request: Request) -> tuple[Planning, Jobs]:
-    state = _of(request)
+    state = _state(request)
     if state.planning is None or state.jobs is None:
         raise HTTPException(403, "this server is read-only")
     return state.planning, state.jobs
 
 
-def _check(planning: Planning, credential: str | None) -> None:
+def _check_token(planning: Planning, credential: str | None) -> None:
     if not planning.token.is_right(credential):
         challenge = {"www-authenticate": 'Bearer realm="veilgrid"'}
         problem = (
@@ -542,58 +549,58 @@ def _check(planning: Planning, credential: str | None) -> None:
 
 def _form_key(request: Request) -> str:
     """Return the form key of an authenticated browser, or an empty string for others."""
-    planning = _of(request).planning
+    planning = _state(request).planning
     if planning is None or not planning.token.is_session(request.cookies.get(SESSION)):
         return ""
     return _new_form_key(planning)
 
 
 def _new_form_key(planning: Planning) -> str:
-    """Return the key for a browser that has shown the token just now."""
+    """Return the form key for a browser that has just presented the token."""
     return planning.token.derived("form")
 
 
 def _check_form(request: Request, planning: Planning, credential: str) -> None:
-    """Take the token, or the key that only a page for this very browser holds."""
+    """Accept the token, or the form key together with this browser's session cookie."""
     key = _form_key(request)
     if not (key and hmac.compare_digest(key.encode(), credential.encode("utf-8", "replace"))):
-        _check(planning, credential)
+        _check_token(planning, credential)
 
 
-def _set_session_cookie(planning: Planning, answer: Response) -> Response:
+def _set_session_cookie(planning: Planning, response: Response) -> Response:
     """Set a session cookie, so that the token has to be entered only once."""
     session = planning.token.derived("session")
-    answer.set_cookie(SESSION, session, httponly=True, samesite="strict")
-    return answer
+    response.set_cookie(SESSION, session, httponly=True, samesite="strict")
+    return response
 
 
-async def _submit(request: Request, given: object) -> Job:
-    state = _of(request)
+async def _submit(request: Request, body: object) -> Job:
+    state = _state(request)
     planning, jobs = _jobs_of(request)
     known = await asyncio.to_thread(state.catalogue.scenarios)
     paths = {name: path for name, (_, path) in known.items()}
-    taken = jobs.names()
-    order = order_of(given, paths, planning.schemes, state.catalogue.folder, taken)
+    reserved = jobs.names()
+    order = parse_order(body, paths, planning.schemes, state.catalogue.folder, reserved)
     return jobs.submit(order, paths[order.scenario])
 
 
 async def _start(request: Request) -> Response:
     planning, _ = _jobs_of(request)
-    _check(planning, bearer(request))
-    if _kind(request) != "application/json":
+    _check_token(planning, bearer(request))
+    if _media_type(request) != "application/json":
         raise HTTPException(415, "the body must be application/json")
     body = await request.body()
     try:
-        given = msgspec.json.decode(body)
+        order = msgspec.json.decode(body)
     except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
         raise HTTPException(400, "the body is not JSON") from None
-    job = await _submit(request, given)
+    job = await _submit(request, order)
     return _json(job, 202, {"location": f"/api/jobs/{job.id}"})
 
 
 async def _form(request: Request) -> dict[str, str]:
-    """Read a form of this dashboard; its token comes with it."""
-    if _kind(request) != FORM:
+    """Read the fields of a posted form, which include the token."""
+    if _media_type(request) != FORM:
         raise HTTPException(415, f"the body must be {FORM}")
     body = (await request.body()).decode("utf-8", "replace")
     try:
@@ -605,31 +612,31 @@ async def _form(request: Request) -> dict[str, str]:
 
 async def _plan_form(request: Request) -> Response:
     planning, _ = _jobs_of(request)
-    given = await _form(request)
+    values = await _form(request)
     try:
-        _check_form(request, planning, given.pop("token", ""))
-        job = await _submit(request, {name: value for name, value in given.items() if value})
+        _check_form(request, planning, values.pop("token", ""))
+        job = await _submit(request, {name: value for name, value in values.items() if value})
     except HTTPException as error:
         return await _redisplay_form(
-            request, given, error.status_code, [Finding("token", error.detail)]
+            request, values, error.status_code, [Finding("token", error.detail)]
         )
     except InputError as error:
-        return await _redisplay_form(request, given, 422, error.findings, planning)
+        return await _redisplay_form(request, values, 422, error.findings, planning)
     return _set_session_cookie(planning, RedirectResponse(f"/jobs/{job.id}", 303))
 
 
 async def _upload(request: Request) -> Response:
     """Save an uploaded scenario and show its warnings next to the planning form."""
     planning, _ = _jobs_of(request)
-    if _kind(request) != "multipart/form-data":
+    if _media_type(request) != "multipart/form-data":
         raise HTTPException(415, "the body must be multipart/form-data")
     async with request.form(max_files=FILE_COUNT_MAX, max_fields=10) as form:
         credential, name = str(form.get("token", "")), str(form.get("folder", "")).strip()
         try:
             _check_form(request, planning, credential)
-            files = await files_of(form)
-            folder = _of(request).catalogue.folder
-            saved_name, scenario = await asyncio.to_thread(keep, folder, name, files)
+            files = await uploaded_files(form)
+            folder = _state(request).catalogue.folder
+            saved_name, scenario = await asyncio.to_thread(save_upload, folder, name, files)
         except HTTPException as error:
             return await _redisplay_form(
                 request, {}, error.status_code, [Finding("token", error.detail)]
@@ -648,18 +655,18 @@ async def _upload(request: Request) -> Response:
 
 async def _redisplay_form(
     request: Request,
-    given: dict[str, str],
+    values: dict[str, str],
     status: int,
     problems: Sequence[Finding],
-    known_to: Planning | None = None,
+    authenticated: Planning | None = None,
 ) -> Response:
     """Show the form again with its values, asking for the token unless it was correct."""
     known = await asyncio.to_thread(_scenarios, request)
-    more: dict[str, Any] = {"given": given, "problems": list(problems)}
-    if known_to is None:
+    more: dict[str, Any] = {"given": values, "problems": list(problems)}
+    if authenticated is None:
         return _page(request, "plan.html.j2", known, status, **more)
-    more["form_key"] = _new_form_key(known_to)
-    return _set_session_cookie(known_to, _page(request, "plan.html.j2", known, status, **more))
+    more["form_key"] = _new_form_key(authenticated)
+    return _set_session_cookie(authenticated, _page(request, "plan.html.j2", known, status, **more))
 
 
 async def _cancel_form(request: Request) -> Response:
@@ -673,14 +680,14 @@ async def _cancel_form(request: Request) -> Response:
 
 async def _cancel(request: Request) -> Response:
     planning, jobs = _jobs_of(request)
-    _check(planning, bearer(request))
+    _check_token(planning, bearer(request))
     job = await jobs.cancel(request.path_params["number"])
     if job is None:
         raise Missing
     return _json(job)
 
 
-def _kind(request: Request) -> str:
+def _media_type(request: Request) -> str:
     return request.headers.get("content-type", "").partition(";")[0].strip().lower()
 
 
@@ -692,15 +699,15 @@ async def _job(request: Request) -> Response:
     job = _jobs_of(request)[1].get(request.path_params["number"])
     if job is None:
         raise Missing
-    return _answer(request, job, "job.html.j2")
+    return _respond(request, job, "job.html.j2")
 
 
 # -- files of the package --------------------------------------------------------------
 
 
 @cache
-def _files() -> dict[str, tuple[str, str]]:
-    """Every file under ``/static``: text and media type; nothing else can be asked for."""
+def _static_files() -> dict[str, tuple[str, str]]:
+    """Return the text and media type of each file that is served under ``/static``."""
     static = resources.files("veilgrid.web").joinpath("static")
     script = "text/javascript; charset=utf-8"
     files = {

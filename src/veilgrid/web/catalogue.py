@@ -45,14 +45,14 @@ from veilgrid.web.model import (
 
 DEPTH_MAX = 4
 FOLDERS_MAX = 5000
-RESULT_OCTETS_MAX = 64 * 1024 * 1024
-RECORDS_KEPT = 4
+RESULT_BYTES_MAX = 64 * 1024 * 1024
+RECORDS_CACHED = 4
 COMPARED_MAX = 12
 ROWS_MAX = 500
-"""A page shows so many rows of a table; the JSON has all."""
+"""The maximum number of rows of a table on a page. The JSON has all rows."""
 COMPARE_PAGE = "compare.html"
 ROUNDS = ("aggregate", "capacity", "market", "sensitivity")
-"""Verbs whose ``--out`` folder holds ``VERB.json``."""
+"""The commands whose ``--out`` folder holds ``COMMAND.json``."""
 
 
 class Missing(Exception):
@@ -68,10 +68,10 @@ class Catalogue:
         self._records: OrderedDict[tuple[str, int], RunRecord] = OrderedDict()
         self._checked: dict[Path, tuple[tuple[int, ...], str]] = {}
 
-    # -- finding -----------------------------------------------------------------------
+    # -- indexing ----------------------------------------------------------------------
 
     def folders(self) -> tuple[dict[str, Path], bool]:
-        """Return the folders that are looked at by id, and whether there were too many."""
+        """Return the indexed folders by id, and whether there were too many."""
         paths: dict[str, Path] = {self.folder.name or "folder": self.folder}
         layer = [("", self.folder)]
         for _ in range(DEPTH_MAX):
@@ -87,7 +87,7 @@ class Catalogue:
         return paths, False
 
     def overview(self) -> Overview:
-        """List everything, the newest first."""
+        """List all results, newest first."""
         folders, is_cut = self.folders()
         runs = [
             _run_entry(name, path, self._problem(path))
@@ -149,7 +149,7 @@ class Catalogue:
     # -- runs --------------------------------------------------------------------------
 
     def record(self, name: str) -> RunRecord:
-        """Read a run whole; a run that was read and not written since is remembered.
+        """Read a complete run. Recently read runs are cached until they change.
 
         Raises
         ------
@@ -169,7 +169,7 @@ class Catalogue:
         record = read_run(path)
         with self._lock:
             self._records[key] = record
-            while len(self._records) > RECORDS_KEPT:
+            while len(self._records) > RECORDS_CACHED:
                 self._records.popitem(last=False)
         return record
 
@@ -179,7 +179,7 @@ class Catalogue:
         return _run_view(name, record, with_figures)
 
     def schedule(self, name: str, number: int) -> tuple[str, pd.DataFrame]:
-        """Return a site of a run by its place among those that have a schedule, and that."""
+        """Return a site's name and schedule, by its index among the sites with a schedule."""
         record = self.record(name)
         schedules = list(_schedules(record))
         if not 0 <= number < len(schedules):
@@ -211,7 +211,7 @@ class Catalogue:
         return text
 
     def html(self, name: str) -> str:
-        """Return the HTML report that a verb left in a folder."""
+        """Return the HTML report that a command has written into a folder."""
         path = self._folder(name)
         for file in (path / REPORT, path / COMPARE_PAGE):
             if _is_file(file):
@@ -224,7 +224,7 @@ class Catalogue:
         Raises
         ------
         InputError
-            Fewer than two runs, or too many.
+            There are fewer than two runs, or too many.
         """
         chosen = list(dict.fromkeys(names))
         if not 2 <= len(chosen) <= COMPARED_MAX:
@@ -245,7 +245,7 @@ class Catalogue:
         facts: list[list[str]] = []
         listings: list[Listing] = []
         for key, value in (result or {}).items():
-            _place(key, value, facts, listings)
+            _add_entry(key, value, facts, listings)
         return RoundView(
             id=name,
             kind=kind,
@@ -258,7 +258,7 @@ class Catalogue:
 
 
 def _subfolders(parent: Path) -> list[Path]:
-    """Return folders in a folder, hidden ones and links left out."""
+    """Return the subfolders of a folder, without hidden ones and symbolic links."""
     try:
         return sorted(
             entry
@@ -295,10 +295,10 @@ def _json(path: Path) -> dict[str, Any]:
     Raises
     ------
     InputError
-        It is too large or no object.
+        The file is too large or does not contain an object.
     """
     try:
-        if path.stat().st_size > RESULT_OCTETS_MAX:
+        if path.stat().st_size > RESULT_BYTES_MAX:
             raise InputError([Finding(path.name, "is larger than 64 MiB")])
         content = json.loads(path.read_text(encoding="utf-8"), parse_constant=lambda _: None)
     except (OSError, ValueError, RecursionError) as error:
@@ -339,7 +339,7 @@ def _run_entry(name: str, path: Path, problem: str) -> RunEntry:
 
 
 def _period(path: Path) -> tuple[str, bool]:
-    """Return when the plan of a run begins, in its local time, and whether it is for now."""
+    """Return the local start time of a run's plan, and whether it covers the current time."""
     try:
         text = (path / OWN_SCENARIO / "scenario.toml").read_text(encoding="utf-8")
         settings = tomllib.loads(text)
@@ -403,7 +403,7 @@ def _figures(pictures: Sequence[Picture], with_figures: bool) -> list[Chart]:
 
 def _comparison(records: Mapping[str, RunRecord], with_figures: bool) -> Comparison:
     summaries = [record.summary for record in records.values()]
-    best = [
+    optima = [
         float(summary["cost"])
         for summary in summaries
         if summary.get("scheme") == "central" and summary["cost"]
@@ -415,12 +415,12 @@ def _comparison(records: Mapping[str, RunRecord], with_figures: bool) -> Compari
         remarks.append("The runs planned different scenarios, so their costs are not comparable.")
     if len(currencies) > 1:
         remarks.append("The runs use different currencies.")
-    can_gap = len(scenarios) == 1 and bool(best)
+    has_optimum = len(scenarios) == 1 and bool(optima)
     entries = []
     for name, summary in zip(records, summaries, strict=True):
         gap = None
-        if can_gap and summary.get("cost") is not None:
-            gap = 100.0 * (summary["cost"] - best[0]) / abs(best[0])
+        if has_optimum and summary.get("cost") is not None:
+            gap = 100.0 * (summary["cost"] - optima[0]) / abs(optima[0])
         entries.append(
             {"gap_percent": gap, **summary, "scheme": summary.get("scheme"), "run": name}
         )
@@ -444,8 +444,8 @@ def _round_title(kind: str, result: Mapping[str, Any]) -> str:
     number = words.number
     try:
         if kind == "capacity":
-            sure = 100 * result["confidence"]
-            return f"{promise(result)[0]:,.1f} kW of firm capacity at {sure:g} % confidence"
+            percent = 100 * result["confidence"]
+            return f"{promise(result)[0]:,.1f} kW of firm capacity at {percent:g} % confidence"
         if kind == "market":
             return market_title(result, result.get("units", {}))
     except (KeyError, TypeError, ValueError):  # Something else wrote this file.
@@ -468,7 +468,7 @@ _UNITS = {
     "_percent": "%",
     "seconds": "s",
 }
-"""What the end of a key says of its unit."""
+"""The unit that each suffix of a key stands for."""
 
 
 def _label(key: str) -> str:
@@ -480,12 +480,12 @@ def _label(key: str) -> str:
     return key.replace("_", " ")
 
 
-def _place(key: str, value: object, facts: list[list[str]], listings: list[Listing]) -> None:
-    """Put one entry of a result among the facts or make a table of it."""
+def _add_entry(key: str, value: object, facts: list[list[str]], listings: list[Listing]) -> None:
+    """Add one entry of a result to the facts or the tables."""
     label = _label(key)
     if isinstance(value, Mapping):
         for name, inner in value.items():
-            _place(f"{key}, {name}", inner, facts, listings)
+            _add_entry(f"{key}, {name}", inner, facts, listings)
     elif isinstance(value, list) and value and all(isinstance(item, Mapping) for item in value):
         columns = list(dict.fromkeys(str(name) for item in value for name in item))
         rows = [[_text(item.get(name)) for name in columns] for item in value[:ROWS_MAX]]

@@ -22,16 +22,16 @@ def committee_view(folder: Path) -> CommitteeView:
     files = sorted((folder / "figures").glob("*.jsonl"), key=lambda path: path.stat().st_mtime)
     lines = last_lines(files[-1])[0][-FIGURES_MAX:] if files else []
     checked = check_lines(lines, deployment)
-    questions: dict[str, list[dict[str, Any]]] = {}
+    by_query: dict[str, list[dict[str, Any]]] = {}
     for line, check in zip(lines, checked, strict=True):
         if not check.problem:
             figure = figure_in(line)
-            questions.setdefault(figure.get("question", figure["function"]), []).append(figure)
-    listed = sorted(questions.items())
+            by_query.setdefault(figure.get("question", figure["function"]), []).append(figure)
+    queries = sorted(by_query.items())
     return CommitteeView(
         committee=deployment.name,
-        facts=[_card(name, figures[-1]) for name, figures in listed],
-        pictures=[_chart(name, figures) for name, figures in listed],
+        facts=[_card(name, figures[-1]) for name, figures in queries],
+        pictures=[_chart(name, figures) for name, figures in queries],
         refused=sum(bool(check.problem) for check in checked),
     )
 

@@ -8,8 +8,8 @@ Code in the same process can publish from any thread:
     feed.publish({"kind": "process", "source": "party-1", "status": "ready"})
 
 A runner elsewhere appends the same objects to a file, one JSON object a line, which
-:func:`follow` reads. An event has the fields of :class:`Event` and no others, so that nothing
-comes through which was not meant to be shown: an unknown key is refused.
+:func:`follow` reads. An event with a key that :class:`Event` does not have is rejected, so that
+private values cannot reach a page by accident.
 """
 
 import asyncio
@@ -25,13 +25,13 @@ import msgspec
 
 from veilgrid.errors import Finding, InputError, invariant
 
-OVER = frozenset({"done", "unwanted", "failed", "cancelled"})
-"""How a job ends; nothing of it is going on then."""
+FINAL_STATUSES = frozenset({"done", "unwanted", "failed", "cancelled"})
+"""The final statuses of a job."""
 KEEP_COUNT = 1000
-"""So many events are remembered for whoever connects late."""
+"""The number of events that are buffered for clients that connect late."""
 SOURCES_MAX = 500
 TEXT_LENGTH_MAX = 500
-LINE_OCTETS_MAX = 8192
+LINE_BYTES_MAX = 8192
 FOLLOW_INTERVAL_S = 0.5
 HEARTBEAT_S = 15.0
 
@@ -45,7 +45,7 @@ class Event(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tru
         ``iteration`` (of a plan), ``job`` (queued, started, ended), ``process`` (of a
         deployment), ``note``; others are shown as they are.
     source
-        Which job, run or process.
+        The name of the job, run or process.
     status
         The current status, such as ``queued``, ``running``, ``ready``, ``converged`` or ``failed``.
     text
@@ -109,7 +109,7 @@ class EventFeed:
             self._count += 1
             entry = Numbered(self._count, validated)
             self._events.append(entry)
-            if validated.kind == "job" and validated.status in OVER:
+            if validated.kind == "job" and validated.status in FINAL_STATUSES:
                 self._latest.pop(("iteration", validated.source), None)
             self._latest.pop((validated.kind, validated.source), None)
             self._latest[validated.kind, validated.source] = entry
@@ -128,12 +128,12 @@ class EventFeed:
 
     @property
     def count(self) -> int:
-        """Number of the last event."""
+        """The number of the last event."""
         with self._lock:
             return self._count
 
     def since(self, number: int) -> list[Numbered]:
-        """Return the remembered events after ``number``, oldest first."""
+        """Return the buffered events after ``number``, oldest first."""
         with self._lock:
             return [entry for entry in self._events if entry.number > number]
 
@@ -146,25 +146,25 @@ class EventFeed:
     async def stream(self, after: int, heartbeat_s: float = HEARTBEAT_S) -> AsyncIterator[bytes]:
         """Yield server-sent events after ``after``, and a comment when nothing happens.
 
-        Who reads too slowly misses what was forgotten meanwhile; numbers show the hole. A number
-        that no event has yet is of a server that ended: then all are told.
+        A slow client misses the events that have left the buffer, and sees a gap in the numbers. A
+        number beyond the last event comes from before a restart, so all events are sent.
         """
         after = after if after <= self.count else 0
-        woken = asyncio.Event()
-        waiter = (asyncio.get_running_loop(), woken)
+        wake_up = asyncio.Event()
+        waiter = (asyncio.get_running_loop(), wake_up)
         with self._lock:
             self._waiting.add(waiter)
         try:
             yield b"retry: 2000\n\n"
             while True:
-                woken.clear()
+                wake_up.clear()
                 for entry in self.since(after):
                     after = entry.number
                     yield encode_event(entry)
                 if self._is_closed:
                     return
                 try:
-                    await asyncio.wait_for(woken.wait(), heartbeat_s)
+                    await asyncio.wait_for(wake_up.wait(), heartbeat_s)
                 except TimeoutError:
                     yield b": still here\n\n"
         finally:
@@ -181,28 +181,28 @@ def encode_event(entry: Numbered) -> bytes:
 async def follow(path: Path, feed: EventFeed, interval_s: float = FOLLOW_INTERVAL_S) -> None:
     """Publish every line that is appended to a file of events, from its beginning, until cancelled.
 
-    A line that is no event is told as a note with its number, not its content. A file that
-    became shorter is read anew.
+    An invalid line is reported by its number, without its content. A file that has been truncated
+    is read again from its beginning.
     """
     offset, number, rest, is_skipping = 0, 0, b"", False
     while True:
-        fresh, was_cut = await asyncio.to_thread(_read_on, path, offset)
-        if was_cut:
+        chunk, is_truncated = await asyncio.to_thread(_read_from, path, offset)
+        if is_truncated:
             offset, number, rest, is_skipping = 0, 0, b"", False
             continue
-        offset += len(fresh)
-        *lines, rest = (rest + fresh).split(b"\n")
+        offset += len(chunk)
+        *lines, rest = (rest + chunk).split(b"\n")
         for line in lines:
             number += 1
             _publish_line(b"!" if is_skipping else line, number, path.name, feed)
             is_skipping = False
-        if len(rest) > LINE_OCTETS_MAX:
+        if len(rest) > LINE_BYTES_MAX:
             rest, is_skipping = b"", True
-        if not fresh:
+        if not chunk:
             await asyncio.sleep(interval_s)
 
 
-def _read_on(path: Path, offset: int) -> tuple[bytes, bool]:
+def _read_from(path: Path, offset: int) -> tuple[bytes, bool]:
     """Return up to 64 KiB after ``offset``, and whether the file is shorter than that."""
     try:
         with path.open("rb") as file:
@@ -218,7 +218,7 @@ def _publish_line(line: bytes, number: int, name: str, feed: EventFeed) -> None:
     if not line.strip():
         return
     try:
-        short = line if len(line) <= LINE_OCTETS_MAX else b"!"
+        short = line if len(line) <= LINE_BYTES_MAX else b"!"
         feed.publish(msgspec.json.decode(short, type=dict[str, Any]))
     except (msgspec.MsgspecError, InputError, UnicodeDecodeError):
         text = f"line {number} is not a valid event"
@@ -248,6 +248,6 @@ def _finite(value: float | None) -> float | None:
 
 
 def _wake(waiting: list[tuple[asyncio.AbstractEventLoop, asyncio.Event]]) -> None:
-    for loop, woken in waiting:
-        with suppress(RuntimeError):  # That loop is closed: nobody listens there any more.
-            loop.call_soon_threadsafe(woken.set)
+    for loop, wake_up in waiting:
+        with suppress(RuntimeError):  # The subscriber's event loop is closed.
+            loop.call_soon_threadsafe(wake_up.set)

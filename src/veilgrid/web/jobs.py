@@ -16,18 +16,18 @@ from typing import Any
 import msgspec
 
 from veilgrid.errors import Finding, InputError
-from veilgrid.web.events import OVER, Event, EventFeed
+from veilgrid.web.events import FINAL_STATUSES, Event, EventFeed
 from veilgrid.web.middleware import Bounds
 
 KEEP_COUNT = 100
-"""So many ended jobs are remembered."""
-END_S = 3.0
+"""The number of finished jobs that stay in the list."""
+STOP_TIMEOUT_S = 3.0
 NAME = re.compile(r"[a-z0-9][a-z0-9-]{0,63}")
 Status = str
-LINE_OCTETS_MAX = 65_536
+LINE_BYTES_MAX = 65_536
 
 Command = Callable[[Path, str, Path], Sequence[str]]
-"""Scenario folder, scheme, folder to write -> the process to start."""
+"""Returns the command line for a scenario folder, a scheme and an output folder."""
 
 
 class JobOrder(msgspec.Struct, frozen=True):
@@ -61,12 +61,12 @@ class Job(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def is_over(self) -> bool:
-        """Whether nothing more happens."""
-        return self.status in OVER
+        """True if the job has a final status."""
+        return self.status in FINAL_STATUSES
 
 
 class JobList(msgspec.Struct, frozen=True):
-    """All remembered jobs, the newest first."""
+    """The current and recent jobs, newest first."""
 
     jobs: list[Job]
 
@@ -75,40 +75,40 @@ class QueueFull(Exception):
     """The job queue is full."""
 
 
-def order_of(
-    given: object,
+def parse_order(
+    body: object,
     scenarios: Mapping[str, Path],
     schemes: Sequence[str],
     folder: Path,
-    taken: Collection[str] = (),
+    reserved: Collection[str] = (),
 ) -> JobOrder:
-    """Read an order strictly.
+    """Validate a planning request.
 
     Raises
     ------
     InputError
-        Every broken rule at once.
+        With all validation errors.
     """
-    if not isinstance(given, dict):
+    if not isinstance(body, dict):
         raise InputError([Finding("body", "is not a JSON object", 'e.g. {"scenario": "six-bus"}')])
     findings = [
         Finding(f"key {_short(key)}", "is unknown", "known keys: scenario, scheme, name")
-        for key in given
+        for key in body
         if key not in ("scenario", "scheme", "name")
     ]
-    scenario = given.get("scenario")
+    scenario = body.get("scenario")
     if not isinstance(scenario, str) or scenario not in scenarios:
         problem = (
             "is missing" if scenario is None else f"is not a known scenario: {_short(scenario)}"
         )
         findings.append(Finding("key scenario", problem, "GET /api/scenarios lists them"))
-    scheme = given.get("scheme", "exchange")
+    scheme = body.get("scheme", "exchange")
     if not isinstance(scheme, str) or scheme not in schemes:
         problem = f"is not a known scheme: {_short(scheme)}"
         findings.append(Finding("key scheme", problem, f"one of {', '.join(schemes)}"))
-    name = given.get("name")
+    name = body.get("name")
     if name is None and not findings:
-        name = _free(f"{scenario}-{scheme}", folder, taken)
+        name = _unused_name(f"{scenario}-{scheme}", folder, reserved)
     elif name is not None and (not isinstance(name, str) or not NAME.fullmatch(name)):
         advice = "up to 64 of a-z, 0-9 and -, beginning with a letter or digit"
         findings.append(Finding("key name", "is not a valid folder name", advice))
@@ -123,11 +123,11 @@ def _short(value: object) -> str:
     return repr(value)[:80]
 
 
-def _free(text: str, folder: Path, taken: Collection[str]) -> str:
-    """Make a folder's name that is not taken."""
+def _unused_name(text: str, folder: Path, reserved: Collection[str]) -> str:
+    """Return a folder name that is not in use."""
     stem = re.sub(r"[^a-z0-9]+", "-", text.lower()).strip("-")[:56] or "run"
     number = 1
-    while (name := f"{stem}-{number}") in taken or (folder / name).exists():
+    while (name := f"{stem}-{number}") in reserved or (folder / name).exists():
         number += 1
     return name
 
@@ -152,7 +152,7 @@ class Jobs:
         return self._jobs.get(number)
 
     def names(self) -> frozenset[str]:
-        """Return names of folders that are promised to a job that is not over."""
+        """Return the folder names that are reserved for unfinished jobs."""
         return frozenset(job.order.name for job in self._jobs.values() if not job.is_over)
 
     def submit(self, order: JobOrder, scenario: Path) -> Job:
@@ -161,7 +161,7 @@ class Jobs:
         Raises
         ------
         QueueFull
-            The queue has as many as it may.
+            The queue has reached its limit.
         InputError
             Another job is going to write that folder.
         """
@@ -186,16 +186,16 @@ class Jobs:
         self._waiting = [entry for entry in self._waiting if entry[0] != number]
         cancelled = self._set(number, status="cancelled", text="cancelled on request")
         if self._process is not None and self._process[0] == number:
-            await _end(self._process[1])
+            await _stop_process(self._process[1])
         return cancelled
 
     async def close(self) -> None:
-        """End everything."""
+        """Cancel all jobs and wait for their processes."""
         self._waiting.clear()
         for job in list(self._jobs.values()):
             await self.cancel(job.id)
         if self._worker is not None:
-            await self._worker  # Interrupted, it would leave the process that it is ending.
+            await self._worker  # Cancelling the worker would orphan its process.
 
     async def _work(self) -> None:
         while self._waiting:
@@ -205,7 +205,7 @@ class Jobs:
                 await self._run(self._jobs[number], scenario)
             except OSError as error:
                 self._end(number, "failed", f"cannot be started: {error.strerror}")
-            self._forget()
+            self._drop_old_jobs()
 
     async def _run(self, job: Job, scenario: Path) -> None:
         target = self._folder / job.order.name
@@ -214,17 +214,17 @@ class Jobs:
             stdin=asyncio.subprocess.PIPE,
             stdout=asyncio.subprocess.PIPE,
             stderr=None,  # A traceback goes where the server's own would.
-            limit=LINE_OCTETS_MAX,
+            limit=LINE_BYTES_MAX,
         )
         self._process = (job.id, process)
         try:
-            if self._jobs[job.id].is_over:  # Cancelled while the process was being made.
+            if self._jobs[job.id].is_over:  # Cancelled while the process was starting.
                 return
             await asyncio.wait_for(self._listen(job.id, process), self._bounds.job_s)
         except TimeoutError:
             self._end(job.id, "failed", f"took longer than {self._bounds.job_s:g} s")
         finally:
-            await _end(process)
+            await _stop_process(process)
             self._process = None
         statuses = {0: "done", 1: "unwanted"}
         written = job.order.name if target.is_dir() else None
@@ -236,7 +236,7 @@ class Jobs:
         while process.stdout is not None:
             try:
                 line = await process.stdout.readline()
-            except ValueError:  # Longer than any event: skipped.
+            except ValueError:  # The line is too long to be an event.
                 continue
             if not line:
                 break
@@ -260,7 +260,7 @@ class Jobs:
         self._feed.publish(job_event)
 
     def _end(self, number: int, status: str, text: str, run: str | None = None) -> None:
-        """Note how a job ended unless that is known already."""
+        """Record a job's final status, unless it already has one."""
         if not self._jobs[number].is_over:
             message = text or self._jobs[number].text
             self._set(number, status=status, text=message, run=run)
@@ -283,7 +283,7 @@ class Jobs:
         )
         self._feed.publish(event)
 
-    def _forget(self) -> None:
+    def _drop_old_jobs(self) -> None:
         over = [number for number, job in self._jobs.items() if job.is_over]
         for number in over[:-KEEP_COUNT]:
             del self._jobs[number]
@@ -293,14 +293,14 @@ def _source(number: int) -> str:
     return f"job {number}"
 
 
-async def _end(process: asyncio.subprocess.Process) -> None:
-    """Ask a process to end, then make it."""
+async def _stop_process(process: asyncio.subprocess.Process) -> None:
+    """Terminate a process, and kill it if it does not exit in time."""
     if process.returncode is not None:
         return
     with suppress(ProcessLookupError):
         process.terminate()
     try:
-        await asyncio.wait_for(process.wait(), END_S)
+        await asyncio.wait_for(process.wait(), STOP_TIMEOUT_S)
     except TimeoutError:
         with suppress(ProcessLookupError):
             process.kill()

@@ -32,16 +32,16 @@ POLICY = (
     "blob:; connect-src 'self'; frame-src 'self'; form-action 'self'; base-uri 'none'; "
     "frame-ancestors 'none'"
 )
-"""Styles may stand in elements because plotly writes them there; scripts may not."""
+"""Inline styles are allowed because plotly needs them. Inline scripts are not."""
 
 REPORT_POLICY = (
     "sandbox allow-scripts; default-src 'none'; script-src 'unsafe-inline'; style-src "
     "'unsafe-inline'; img-src data: blob:; frame-ancestors 'self'"
 )
-"""Of HTML files from the folder: they run in an origin of their own and reach nothing here."""
+"""The policy for saved reports, which run in a sandbox without access to the dashboard."""
 
 UPLOAD = "/scenarios"
-"""The one path that takes files."""
+"""The only route that accepts files."""
 
 HEADERS = {
     "content-security-policy": POLICY,
@@ -52,7 +52,7 @@ HEADERS = {
     "permissions-policy": "camera=(), geolocation=(), microphone=()",
     "cache-control": "no-store",
 }
-"""Sent with every answer unless the route says otherwise."""
+"""The headers of every response, unless its route sets them."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -63,9 +63,9 @@ class Bounds:
     ----------
     requests_per_s, burst_count
         The rate limit per client address. Excess requests get status 429.
-    body_octets, path_octets
+    body_bytes, path_bytes
         The maximum sizes of a body and a path in bytes. Larger ones get status 413 and 414.
-    upload_octets
+    upload_bytes
         The maximum size of the files posted to ``UPLOAD``.
     stream_count
         The maximum number of concurrent event streams.
@@ -77,9 +77,9 @@ class Bounds:
 
     requests_per_s: float = 50.0
     burst_count: int = 200
-    body_octets: int = 65_536
-    path_octets: int = 4096
-    upload_octets: int = 64 * 1024 * 1024
+    body_bytes: int = 65_536
+    path_bytes: int = 4096
+    upload_bytes: int = 64 * 1024 * 1024
     stream_count: int = 32
     queue_count: int = 8
     job_s: float = 3600.0
@@ -93,24 +93,24 @@ class Token:
         invariant(len(data) >= TOKEN_LENGTH_MIN, "a token cannot be guessed")
         self._digest = Secret(hashlib.sha256(data).digest())
 
-    def is_right(self, shown: str | None) -> bool:
-        """Whether ``shown`` is the token."""
-        given = hashlib.sha256((shown or "").encode("utf-8", "surrogateescape")).digest()
-        return hmac.compare_digest(given, self._digest.reveal_to(self))
+    def is_right(self, credential: str | None) -> bool:
+        """Return whether a credential is the token."""
+        digest = hashlib.sha256((credential or "").encode("utf-8", "surrogateescape")).digest()
+        return hmac.compare_digest(digest, self._digest.reveal_to(self))
 
     def derived(self, purpose: str) -> str:
         """Derive a key that changes with the token but reveals nothing about it."""
         key = self._digest.reveal_to(self)
         return hmac.new(key, f"veilgrid {purpose}".encode(), hashlib.sha256).hexdigest()
 
-    def is_session(self, shown: str | None) -> bool:
-        """Whether a cookie is of a browser that has shown the token."""
-        given = (shown or "").encode("utf-8", "surrogateescape")
-        return hmac.compare_digest(given, self.derived("session").encode())
+    def is_session(self, credential: str | None) -> bool:
+        """Return whether a cookie belongs to an authenticated browser."""
+        cookie = (credential or "").encode("utf-8", "surrogateescape")
+        return hmac.compare_digest(cookie, self.derived("session").encode())
 
 
 def is_loopback(host: str) -> bool:
-    """Whether a host's name or address is reached from this machine only."""
+    """Return whether a host name or address can be reached only from this machine."""
     try:
         return ipaddress.ip_address(host.strip("[]")).is_loopback
     except ValueError:
@@ -124,7 +124,7 @@ def bearer(request: Request) -> str | None:
 
 
 def _password(header: str) -> str | None:
-    """Return the token of a header that may only read: Bearer, or the password of Basic."""
+    """Return the credential for reading: a Bearer token or the password of Basic authentication."""
     kind, _, rest = header.partition(" ")
     if kind.lower() == "bearer":
         return rest.strip()
@@ -157,80 +157,78 @@ class Guard:
     ) -> None:
         self._app, self._bounds, self._clock = app, bounds, clock
         self._hosts, self._reader = frozenset(hosts), reader
-        self._left: OrderedDict[str, tuple[float, float]] = OrderedDict()
+        self._buckets: OrderedDict[str, tuple[float, float]] = OrderedDict()
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
-        """Answer one request."""
+        """Handle one request."""
         if scope["type"] == "lifespan":
             await self._app(scope, receive, send)
             return
         if scope["type"] != "http":
             await send({"type": "websocket.close", "code": 1008})
             return
-        sending = _with_headers(send)
-        refusal = self._refusal(scope)
-        if refusal is not None:
-            await refusal(scope, receive, sending)
+        send_with_headers = _with_headers(send)
+        rejection = self._rejection(scope)
+        if rejection is not None:
+            await rejection(scope, receive, send_with_headers)
             return
-        await self._app(scope, _limit_body(receive, self._body_octets(scope)), sending)
+        await self._app(scope, _limit_body(receive, self._body_limit(scope)), send_with_headers)
 
-    def _body_octets(self, scope: Scope) -> int:
+    def _body_limit(self, scope: Scope) -> int:
         is_upload = scope["path"] == UPLOAD
-        return self._bounds.upload_octets if is_upload else self._bounds.body_octets
+        return self._bounds.upload_bytes if is_upload else self._bounds.body_bytes
 
-    def _refusal(self, scope: Scope) -> Response | None:
+    def _rejection(self, scope: Scope) -> Response | None:
         headers = {key.lower(): value.decode("latin-1") for key, value in scope["headers"]}
-        if not self._has_room(str((scope.get("client") or ("unknown",))[0])):
+        if not self._is_within_rate(str((scope.get("client") or ("unknown",))[0])):
             return error_response(429, "too many requests", {"retry-after": "1"})
-        if (
-            len(scope.get("raw_path") or b"") + len(scope["query_string"])
-            > self._bounds.path_octets
-        ):
+        if len(scope.get("raw_path") or b"") + len(scope["query_string"]) > self._bounds.path_bytes:
             return error_response(414, "the address is too long")
         if _host(headers.get(b"host", "")) not in self._hosts:
             return error_response(
                 421, "the Host header does not name this server; add the name with --name"
             )
         length = headers.get(b"content-length", "0")
-        most = self._body_octets(scope)
-        if not length.isdecimal() or int(length[:12]) > most:
-            return error_response(413, f"a request body may have at most {most} bytes")
+        limit = self._body_limit(scope)
+        if not length.isdecimal() or int(length[:12]) > limit:
+            return error_response(413, f"a request body may have at most {limit} bytes")
         if self._reader is not None and scope["path"] != "/api/health":
             credential = _password(headers.get(b"authorization", ""))
             if not self._reader.is_right(credential):
                 return error_response(401, "the token is needed", {"www-authenticate": "Basic"})
         return None
 
-    def _has_room(self, address: str) -> bool:
+    def _is_within_rate(self, address: str) -> bool:
         """Take one request from an address's token bucket, which refills over time."""
         now = self._clock()
-        left, before = self._left.pop(address, (float(self._bounds.burst_count), now))
-        left = min(
-            float(self._bounds.burst_count), left + (now - before) * self._bounds.requests_per_s
+        allowance, before = self._buckets.pop(address, (float(self._bounds.burst_count), now))
+        allowance = min(
+            float(self._bounds.burst_count),
+            allowance + (now - before) * self._bounds.requests_per_s,
         )
-        self._left[address] = (max(left - 1.0, 0.0), now)
-        if len(self._left) > ADDRESSES_MAX:
-            self._left.popitem(last=False)
-        return left >= 1.0
+        self._buckets[address] = (max(allowance - 1.0, 0.0), now)
+        if len(self._buckets) > ADDRESSES_MAX:
+            self._buckets.popitem(last=False)
+        return allowance >= 1.0
 
 
-def _limit_body(receive: Receive, most: int) -> Receive:
+def _limit_body(receive: Receive, limit: int) -> Receive:
     """Enforce the size limit on a body without a declared length."""
-    seen = 0
+    received_bytes = 0
 
-    async def counted() -> Message:
-        nonlocal seen
+    async def receive_limited() -> Message:
+        nonlocal received_bytes
         message = await receive()
-        seen += len(message.get("body", b""))
-        if seen > most:
-            raise HTTPException(413, f"a request body may have at most {most} bytes")
+        received_bytes += len(message.get("body", b""))
+        if received_bytes > limit:
+            raise HTTPException(413, f"a request body may have at most {limit} bytes")
         return message
 
-    return counted
+    return receive_limited
 
 
 def error_response(status: int, problem: str, headers: dict[str, str] | None = None) -> Response:
-    """Answer with one finding as JSON."""
+    """Return a JSON response with one error."""
     finding = {"where": "request", "problem": problem, "advice": ""}
     body = msgspec.json.encode({"findings": [finding]})
     return Response(body, status, headers, "application/json")
@@ -244,7 +242,7 @@ def _host(header: str) -> str:
 
 
 def _with_headers(send: Send) -> Send:
-    async def sending(message: Message) -> None:
+    async def send_with_headers(message: Message) -> None:
         if message["type"] == "http.response.start":
             present = {key.lower() for key, _ in message["headers"]}
             added = [
@@ -255,4 +253,4 @@ def _with_headers(send: Send) -> Send:
             message = {**message, "headers": [*message["headers"], *added]}
         await send(message)
 
-    return sending
+    return send_with_headers

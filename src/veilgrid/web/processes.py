@@ -31,8 +31,8 @@ from veilgrid.web.host import HostFiles
 from veilgrid.web.middleware import is_loopback
 from veilgrid.web.model import Process, Processes, Waiting
 
-LOOK_INTERVAL_S: Final = 3.0
-ASKED_AT_ONCE: Final = 16
+POLL_INTERVAL_S: Final = 3.0
+CONCURRENT_POLLS: Final = 16
 
 
 class _Status(msgspec.Struct, frozen=True):
@@ -71,11 +71,11 @@ class _Watched:
     since_s: float = 0.0
     missing_s: dict[str, float] = field(default_factory=dict)
 
-    def look(self) -> None:
-        """Ask it once."""
+    def poll(self) -> None:
+        """Poll the process's health endpoint once."""
         try:
-            _, answer = ask_health(self.address)
-            status = msgspec.convert(answer, _Status)
+            _, health = ask_health(self.address)
+            status = msgspec.convert(health, _Status)
         except SetupError as error:
             self.answers, self.problem = False, str(error)
             return
@@ -128,24 +128,24 @@ class ProcessWatch:
             )
             for entry in deployment.process
         ]
-        self._begun_s = time.time()
+        self._started_s = time.time()
 
-    def look(self) -> None:
-        """Ask every process once, several at a time."""
+    def poll(self) -> None:
+        """Poll every process once, several at a time."""
         polled = [watched for watched in self._watched if watched.address]
-        with ThreadPoolExecutor(ASKED_AT_ONCE, "veilgrid-health") as pool:
-            list(pool.map(_Watched.look, polled))
+        with ThreadPoolExecutor(CONCURRENT_POLLS, "veilgrid-health") as pool:
+            list(pool.map(_Watched.poll, polled))
 
     def host_files(self, now_s: float) -> HostFiles:
         """Return the files of the local processes, with the membership as it is now."""
         return HostFiles(self._folder, [read_settings(path) for path in self._local_files], now_s)
 
     def processes(self) -> Processes:
-        """Return how all are, as of the last look."""
+        """Return the status of all processes at the last poll."""
         return Processes(
             deployment=self._name,
             now=self._format_time(time.time()),
-            watched_since=self._format_time(self._begun_s),
+            watched_since=self._format_time(self._started_s),
             processes=[self._process(watched) for watched in self._watched],
         )
 
@@ -181,14 +181,14 @@ class ProcessWatch:
         ]
 
     def _format_time(self, seconds: float) -> str:
-        """Write a time as clocks of the deployment show it; empty for never."""
+        """Format a time in the deployment's time zone; zero gives an empty string."""
         if not seconds:
             return ""
         return datetime.fromtimestamp(seconds, self._zone).isoformat(timespec="seconds")
 
 
 def _organisations(folder: Path) -> dict[str, str]:
-    """Return whose process each is, as far as requests to join lie in the folder."""
+    """Return the organisation of each process whose request to join is in the folder."""
     files: Iterable[Path] = (*folder.glob(f"*{REQUEST}"), *(folder / REQUESTS).glob(f"*{REQUEST}"))
     requests = [read_request(path) for path in sorted(files)]
     return {
@@ -201,8 +201,8 @@ def _organisations(folder: Path) -> dict[str, str]:
 def _addresses(folder: Path) -> tuple[dict[str, str], list[Settings]]:
     """Return the status address of each process, and the processes whose keys are here.
 
-    Whoever set a deployment up also has the files of the others' processes, whose loopback
-    addresses mean their own hosts.
+    The operator also has the files of other organisations' processes. A loopback address in such a
+    file refers to another host, so it is not polled.
     """
     addresses, local = {}, []
     for path in node_files(folder):

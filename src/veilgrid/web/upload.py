@@ -13,41 +13,41 @@ from veilgrid.scenario.scenario import Scenario
 from veilgrid.web.jobs import NAME
 
 FILE_COUNT_MAX: Final = 60
-KINDS: Final = (".toml", ".csv", ".gz", ".xlsx", ".ods", ".txt", ".tsv")
+EXTENSIONS: Final = (".toml", ".csv", ".gz", ".xlsx", ".ods", ".txt", ".tsv")
 
 
-async def files_of(form: FormData) -> dict[str, bytes]:
+async def uploaded_files(form: FormData) -> dict[str, bytes]:
     """Return the uploaded scenario files by name, leaving out other files."""
     files = {}
     for upload in form.getlist("files"):
         if isinstance(upload, UploadFile) and upload.filename:
             name = PurePosixPath(upload.filename.replace("\\", "/")).name
-            if name.lower().endswith(KINDS):
+            if name.lower().endswith(EXTENSIONS):
                 files[name] = await upload.read()
     return files
 
 
-def keep(folder: Path, name: str, files: Mapping[str, bytes]) -> tuple[str, Scenario]:
-    """Check files and keep them as a scenario folder.
+def save_upload(folder: Path, name: str, files: Mapping[str, bytes]) -> tuple[str, Scenario]:
+    """Validate files and save them as a scenario folder.
 
     Returns
     -------
-    The folder's name, and the scenario with its remarks.
+    The folder's name, and the scenario with its warnings.
 
     Raises
     ------
     InputError
-        With every broken rule.
+        With all validation errors.
     """
     if not files:
         advice = "choose scenario.toml and the tables beside it"
         raise InputError([Finding("files", "contain no table", advice)])
     scenario = Scenario.from_files(files)
-    chosen = name or re.sub(r"[^a-z0-9]+", "-", scenario.name.lower()).strip("-")[:64] or "day"
-    if not NAME.fullmatch(chosen):
+    folder_name = name or re.sub(r"[^a-z0-9]+", "-", scenario.name.lower()).strip("-")[:64] or "day"
+    if not NAME.fullmatch(folder_name):
         advice = "up to 64 of a-z, 0-9 and -, beginning with a letter or digit"
         raise InputError([Finding("name", "is not a valid folder name", advice)])
-    if (folder / chosen).exists():
-        raise InputError([Finding("name", f"{chosen} already exists", "choose another one")])
-    save_scenario(scenario, folder / chosen)
-    return chosen, scenario
+    if (folder / folder_name).exists():
+        raise InputError([Finding("name", f"{folder_name} already exists", "choose another one")])
+    save_scenario(scenario, folder / folder_name)
+    return folder_name, scenario

@@ -20,17 +20,19 @@ def check_statement(
     """Check a statement, print the outcome, and return the exit code."""
     statement = load(path, Statement, STATEMENT_FORMAT)
     nearby = [folder / TERMS_FILE for folder in path.resolve().parents[:2]]
-    terms_file = terms_path or next((one for one in nearby if one.is_file()), None)
+    terms_file = terms_path or next(
+        (candidate for candidate in nearby if candidate.is_file()), None
+    )
     if terms_file is None:
         advice = f"get the period's {TERMS_FILE} from the operator and pass it with --terms"
         raise InputError([Finding(str(path), f"has no {TERMS_FILE} next to it", advice)])
     terms, series, notes = load_terms(terms_file), None, Notes()
     if readings is not None and statement.member in [member.name for member in terms.members]:
-        own = read_own_readings(readings, terms, [statement.member], notes, unit)
+        by_member = read_own_readings(readings, terms, [statement.member], notes, unit)
         tell(notes.remarks)
-        if not own:
+        if not by_member:
             raise InputError([Finding(readings.name, f"has no readings of {statement.member}")])
-        series = own[statement.member]
+        series = by_member[statement.member]
     result = verify_statement(statement, terms, series)
     if terms_path is None:
         result.unchecked.append(

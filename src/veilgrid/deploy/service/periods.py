@@ -39,7 +39,7 @@ class Period(NamedTuple):
         return self.first.isoformat()
 
     def days(self) -> list[date]:
-        """Return its days."""
+        """Return the days of the period."""
         return [self.first + timedelta(n) for n in range((self.end - self.first).days)]
 
 

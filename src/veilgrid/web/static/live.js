@@ -25,10 +25,10 @@
     const line = document.createElement("tr");
     line.dataset.kind = event.kind;
     line.dataset.source = event.source;
-    cells.forEach((text, place) => {
-      const cell = document.createElement(place === 1 ? "th" : "td");
-      if (place === 1) cell.scope = "row";
-      if (place < 4 || place === 8) cell.className = place === 8 ? "text wrap" : "text";
+    cells.forEach((text, column) => {
+      const cell = document.createElement(column === 1 ? "th" : "td");
+      if (column === 1) cell.scope = "row";
+      if (column < 4 || column === 8) cell.className = column === 8 ? "text wrap" : "text";
       cell.textContent = text || "";
       line.append(cell);
     });
@@ -52,17 +52,17 @@
       return;
     }
     const words = JSON.parse(document.querySelector("[data-words]").dataset.words);
-    const told = { status: words[event.status], iteration: event.iteration, cost: number(event.cost, (value) => money(value, event.currency)) };
-    for (const name of Object.keys(told)) {
-      const place = document.querySelector("[data-live=" + name + "]");
-      if (place && told[name] !== undefined && told[name] !== null && told[name] !== "") place.textContent = told[name];
+    const values = { status: words[event.status], iteration: event.iteration, cost: number(event.cost, (value) => money(value, event.currency)) };
+    for (const name of Object.keys(values)) {
+      const element = document.querySelector("[data-live=" + name + "]");
+      if (element && values[name] !== undefined && values[name] !== null && values[name] !== "") element.textContent = values[name];
     }
   }
 
   let after = recent ? recent.dataset.after : 0;
   let source = null;
 
-  function say(text) {
+  function showConnection(text) {
     if (state) state.textContent = text;
   }
 
@@ -73,10 +73,10 @@
       const event = JSON.parse(message.data);
       if (recent) show(event); else follow(event);
     });
-    source.addEventListener("open", () => say("connected: events appear as they happen"));
+    source.addEventListener("open", () => showConnection("connected: events appear as they happen"));
     source.addEventListener("error", () => {
-      say("not connected; trying again");
-      // A browser gives up for good when the server answers with an error, as while it is full.
+      showConnection("not connected; trying again");
+      // A browser does not reconnect by itself after an error response, such as 503.
       if (source.readyState === EventSource.CLOSED) setTimeout(connect, 5000);
     });
   }

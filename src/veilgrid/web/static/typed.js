@@ -1,10 +1,10 @@
 "use strict";
-// The page's address holds what was typed but for the token, so that going back or loading the page
-// again shows that and sends nothing twice.
+// Store the form's values, except the token, in the page's URL. Going back or reloading then
+// restores them and does not submit the form again.
 (function () {
   const forms = Array.from(document.querySelectorAll("form[method=post]"));
 
-  function keep() {
+  function storeInUrl() {
     const typed = new URLSearchParams();
     for (const form of forms) {
       for (const [name, value] of new FormData(form)) {
@@ -14,6 +14,6 @@
     history.replaceState(null, "", "/plan?" + typed);
   }
 
-  keep();
-  for (const form of forms) form.addEventListener("submit", keep);
+  storeInUrl();
+  for (const form of forms) form.addEventListener("submit", storeInUrl);
 })();
