@@ -14,7 +14,7 @@ from hypothesis import strategies as st
 
 from veilgrid.analytics.inputs.orders import read_orders
 from veilgrid.analytics.inputs.table import open_table
-from veilgrid.analytics.market import auction, order_shares, run
+from veilgrid.analytics.market import order_shares, run
 from veilgrid.analytics.market.orders import quantise_orders
 from veilgrid.analytics.market.run import clear_orders, report_of
 from veilgrid.analytics.market.surveillance_cleartext import (
@@ -277,7 +277,7 @@ def test_shares_that_are_recomputed_block_by_block_give_the_same_round(
     stored = called(path)
     monkeypatch.setattr(gateways, "KEPT_MAX", 0)
     monkeypatch.setattr(gateways, "ELEMENTS_MAX", 1000)
-    for module in (auction, order_shares, run):
+    for module in (order_shares, run):
         monkeypatch.setattr(module, "CHUNK", count)
     monkeypatch.setattr(order_shares, "COMPARISONS_MAX", 70 * count)
     recomputed = called(path)

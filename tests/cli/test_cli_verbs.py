@@ -10,7 +10,8 @@ import numpy as np
 import pytest
 
 from tests.support.command import call, parsed
-from veilgrid.cli.run import _schemes
+from tests.support.short_day import six_bus_hours
+from veilgrid.cli.planning.compare import _parse_schemes
 from veilgrid.deploy.node.main import is_wanted
 from veilgrid.plan.schemes import SCHEMES
 from veilgrid.scenario.folders import open_scenario, save_scenario
@@ -76,6 +77,12 @@ def infeasible(tmp_path: Path) -> Path:
     return save_scenario(replace(scenario, network=network), tmp_path / "infeasible")
 
 
+@pytest.fixture(scope="module")
+def evening(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    """Four hours of six-bus, for the tests of slow schemes that need no whole day."""
+    return save_scenario(six_bus_hours(17, 4), tmp_path_factory.mktemp("days") / "evening")
+
+
 @pytest.fixture
 def broken(tmp_path: Path) -> Path:
     """A folder with three faults in three files."""
@@ -115,8 +122,8 @@ def test_run_plans_by_exchange_unless_told_otherwise_and_says_what_matters(capsy
         json.loads(out)
 
 
-def test_a_sealed_run_says_who_could_see_what(capsys) -> None:
-    code, out, _ = call(capsys, "run", "six-bus", "--scheme", "sealed")
+def test_a_sealed_run_says_who_could_see_what(capsys, evening) -> None:
+    code, out, _ = call(capsys, "run", evening, "--scheme", "sealed")
     assert code == 0
     for word in ("scheme sealed", "collude", "processes of this machine", "--scheme exchange"):
         assert word in out
@@ -142,8 +149,8 @@ def test_a_coordinator_sees_more_and_says_so(capsys) -> None:
     assert "one process" not in out
 
 
-def test_the_coordination_names_the_scheme(capsys) -> None:
-    _, out, _ = call(capsys, "run", "six-bus", "--coordination", "neighbour", "--json")
+def test_the_coordination_names_the_scheme(capsys, evening) -> None:
+    _, out, _ = call(capsys, "run", evening, "--coordination", "neighbour", "--json")
     assert parsed(out)["scheme"] == "neighbour"
 
 
@@ -155,12 +162,12 @@ def test_a_recorded_day_leaves_a_ledger_that_verify_accepts(capsys, tmp_path) ->
     assert parsed(out)["records"] > 20
 
 
-def test_masked_runs_without_a_coordinator(capsys) -> None:
+def test_masked_runs_without_a_coordinator(capsys, evening) -> None:
     """The contract's two ways of masked; each says how it was coordinated."""
     found = []
     for own in ("neighbour", "exchange"):
         code, out, _ = call(
-            capsys, "run", "six-bus", "--scheme", "masked", "--coordination", own, "--json"
+            capsys, "run", evening, "--scheme", "masked", "--coordination", own, "--json"
         )
         assert code == 0
         found.append(json.loads(out))
@@ -338,11 +345,11 @@ def test_a_file_where_the_folder_should_be_is_left_as_it_is(capsys, tmp_path) ->
     assert list(tmp_path.iterdir()) == [target]
 
 
-def test_compare_sets_the_schemes_side_by_side(capsys, tmp_path) -> None:
+def test_compare_sets_the_schemes_side_by_side(capsys, tmp_path, evening) -> None:
     target = tmp_path / "all"
     names = ["exchange", "alone", "central"]
     code, out, _ = call(
-        capsys, "compare", "six-bus", "--schemes", ",".join(names), "--json", "--out", target
+        capsys, "compare", evening, "--schemes", ",".join(names), "--json", "--out", target
     )
     found = parsed(out)
     assert code == 0
@@ -360,10 +367,12 @@ def test_compare_sets_the_schemes_side_by_side(capsys, tmp_path) -> None:
     assert (target / "compare.html").is_file()
 
 
-def test_compare_of_a_large_day_leaves_slow_schemes_out_and_says_so(capsys, monkeypatch) -> None:
+def test_compare_of_a_large_day_leaves_slow_schemes_out_and_says_so(
+    capsys, monkeypatch, evening
+) -> None:
     """A bare `compare` of the bundled day would otherwise run for many minutes."""
-    monkeypatch.setattr("veilgrid.cli.run._SETPOINTS_MAX", 100)
-    code, out, err = call(capsys, "compare", "six-bus", "--no-attacks", "--json")
+    monkeypatch.setattr("veilgrid.cli.planning.compare._SETPOINTS_MAX", 10)
+    code, out, err = call(capsys, "compare", evening, "--no-attacks", "--json")
     found = parsed(out)
     ran = [row["scheme"] for row in found["schemes"]]
     assert code == 0
@@ -378,7 +387,7 @@ def test_compare_of_a_large_day_leaves_slow_schemes_out_and_says_so(capsys, monk
 
 
 def test_compare_takes_all_schemes_by_one_word() -> None:
-    assert _schemes("all") == list(SCHEMES)
+    assert _parse_schemes("all") == list(SCHEMES)
 
 
 def test_compare_measures_against_central_though_it_is_not_shown(capsys) -> None:
@@ -423,12 +432,12 @@ def test_a_day_without_ratings_and_devices_is_printed_as_json(capsys, tmp_path) 
             assert 0.0 <= found[key] <= 1e-6
 
 
-def test_a_seed_is_taken_by_every_verb_and_changes_nothing(capsys) -> None:
+def test_a_seed_is_taken_by_every_verb_and_changes_nothing(capsys, evening) -> None:
     """Under `sealed` masks round the last digits of residuals: there the same seed, the same."""
     for scheme, seeds in (("exchange", (1, 2)), ("sealed", (1, 1))):
         found = []
         for seed in seeds:
-            arguments = ("run", "six-bus", "--scheme", scheme, "--json", "--seed", seed)
+            arguments = ("run", evening, "--scheme", scheme, "--json", "--seed", seed)
             found.append({**parsed(call(capsys, *arguments)[1]), "seconds": None})
         assert found[0] == found[1]
 

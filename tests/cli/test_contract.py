@@ -9,13 +9,14 @@ import pytest
 from click.testing import CliRunner
 
 from tests.support.sealed_days import small
+from tests.support.short_day import six_bus_hours
 from veilgrid.cli import cli
 from veilgrid.coordination.coordinator import ExchangeSettings
 from veilgrid.coordination.loop import plan_exchange
 from veilgrid.coordination.neighbour.scheme import NeighbourSettings, plan_neighbour
 from veilgrid.errors import InputError
 from veilgrid.plan.schemes import SCHEMES
-from veilgrid.scenario.folders import open_scenario, save_scenario
+from veilgrid.scenario.folders import save_scenario
 
 NUMBER, TEXT, FLAG = (int, float), (str,), (bool,)
 RUN = {
@@ -96,7 +97,7 @@ def check_run(found: dict, *, has_plan: bool = True) -> None:
 
 @pytest.fixture
 def infeasible(tmp_path: Path) -> Path:
-    scenario = open_scenario("six-bus")
+    scenario = six_bus_hours(17, 4)
     network = replace(scenario.network, voltage_min_pu=1.015, voltage_max_pu=1.03)
     return save_scenario(replace(scenario, network=network), tmp_path / "infeasible")
 
@@ -158,7 +159,7 @@ def test_several_days_have_every_key_and_totals(
     scheme: str, infeasible: Path, tmp_path: Path
 ) -> None:
     """Totals add up; a day without a plan leaves no total cost but does not stop the others."""
-    plain = save_scenario(replace(open_scenario("six-bus"), name="plain"), tmp_path / "plain")
+    plain = save_scenario(replace(six_bus_hours(17, 4), name="plain"), tmp_path / "plain")
     code, found = invoked("run", plain, infeasible, "--scheme", scheme, "--json")
     one, other = found["days"]
     check_run(one)

@@ -5,6 +5,7 @@ from dataclasses import replace
 import pytest
 from hypothesis import given, reject, settings
 
+from tests.support.short_day import six_bus_hours
 from tests.support.strategies import scenarios
 from veilgrid.coordination.baselines import alone, central
 from veilgrid.coordination.optimality_gap import turnover
@@ -13,7 +14,7 @@ from veilgrid.grid.day import Day
 from veilgrid.grid.lindistflow import Limits
 from veilgrid.grid.network import Floats
 from veilgrid.plan.pipeline import plan_day
-from veilgrid.plan.settlement import settle
+from veilgrid.plan.settlement import MICRO, settle
 from veilgrid.plan.standalone import alone_in_network
 from veilgrid.scenario.folders import open_scenario
 from veilgrid.scenario.scenario import Scenario
@@ -38,9 +39,8 @@ def test_limits_make_alone_dearer_and_neighbours_make_it_cheaper(scenario: Scena
     assert day.cost(best.setpoints) <= within + slack
 
 
-def narrow_day() -> Day:
+def narrow_day(scenario: Scenario) -> Day:
     """Narrow branches and prices: dearer together than in a network that carries everything."""
-    scenario = open_scenario("six-bus")
     branches = tuple(replace(b, rating_mva=0.35 * b.rating_mva) for b in scenario.network.branches)
     network = replace(scenario.network, branches=branches)
     return replace(scenario, network=network, sell=scenario.buy - 2.0).day()
@@ -48,7 +48,11 @@ def narrow_day() -> Day:
 
 def test_sealed_payments_go_by_what_the_network_carries_where_that_is_asked_for() -> None:
     """Measured against the tariff, some would be paid what leaves others below this baseline."""
-    plan = plan_day(narrow_day(), "sealed", is_alone_in_network=True)
+    day = narrow_day(six_bus_hours(8, 4))
+    plan = plan_day(day, "sealed", is_alone_in_network=True)
+    by_tariff = plan_day(day, "central").settlement.accounts
+    pairs = zip(by_tariff, plan.settlement.accounts, strict=True)
+    assert any(tariff.cost > network.cost_alone + MICRO for tariff, network in pairs)
     assert plan.is_alone_in_network
     assert plan.outcome.opened["excluded"] == {}
     assert plan.outcome.opened["worse_off"] == 0
@@ -56,7 +60,7 @@ def test_sealed_payments_go_by_what_the_network_carries_where_that_is_asked_for(
 
 
 def test_where_limits_cost_more_than_neighbours_save_everybody_still_gains() -> None:
-    day = narrow_day()
+    day = narrow_day(open_scenario("six-bus"))
     limits = Limits.of(day.network)
     best, others = central(day, limits), alone_in_network(day, limits)
     assert day.cost(best.setpoints) > apart(day, alone(day).setpoints)

@@ -1,5 +1,6 @@
 """Plans that devices can carry out: against a mixed-integer program of the whole day."""
 
+import os
 from dataclasses import replace
 
 import numpy as np
@@ -168,8 +169,10 @@ def test_one_home_is_planned_as_by_a_mixed_integer_program(kind, seed) -> None:
 
 
 @pytest.mark.slow
-def test_a_hundred_streets_are_within_their_certified_gap_and_most_are_optimal() -> None:
-    dearer = [checked(street(seed, 1 + seed % 3)) for seed in range(100)]
+def test_random_streets_are_within_their_certified_gap_and_most_are_optimal() -> None:
+    """The sweep covers 20 streets, and 100 under the profile that `make nightly` selects."""
+    count = 100 if os.environ.get("HYPOTHESIS_PROFILE") == "default" else 20
+    dearer = [checked(street(seed, 1 + seed % 3)) for seed in range(count)]
     assert np.mean(np.array(dearer) <= 1e-4) >= 0.9
     assert max(dearer) <= 0.05
 

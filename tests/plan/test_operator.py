@@ -5,6 +5,7 @@ from dataclasses import replace
 import numpy as np
 import pytest
 
+from tests.support.short_day import six_bus_hours
 from veilgrid.coordination.baselines import central
 from veilgrid.coordination.outcome import Interrupted, Progress, RunStatus
 from veilgrid.errors import InputError
@@ -29,6 +30,12 @@ def six_bus(**network) -> Scenario:
 def without_margin() -> Scenario:
     """A day whose voltage limit binds: LinDistFlow, without losses, lands on it, AC below it."""
     return six_bus(voltage_min_pu=LOW, voltage_margin_pu=0.0)
+
+
+def evening(**network) -> Scenario:
+    """Four hours of the same day, in which the voltage limit of ``without_margin`` binds too."""
+    scenario = six_bus_hours(17, 4)
+    return replace(scenario, network=replace(scenario.network, **network))
 
 
 def overloaded() -> Scenario:
@@ -122,11 +129,13 @@ def test_a_margin_of_the_network_is_used_from_the_start() -> None:
 @pytest.mark.parametrize("scheme", sorted(SCHEMES))
 def test_no_scheme_releases_silently_what_ac_refuses(scheme: str) -> None:
     """Either AC passes or the plan is not as wanted and says what is broken."""
-    plan = plan_day(without_margin().day(), scheme)
+    day = evening(voltage_min_pu=LOW, voltage_margin_pu=0.0).day()
+    plan = plan_day(day, scheme)
     assert plan.ac_check is not None
     if scheme == "alone":
         assert plan.outcome.setpoints
         return
+    assert plan.replans or not plan.ac_check.passed, "the first plan fails the AC power flow"
     assert plan.ac_check.passed or (not plan.is_as_wanted and plan.ac_check.findings)
 
 
@@ -202,7 +211,7 @@ def test_an_interrupted_run_returns_what_was_reached(scheme: str) -> None:
 
 @pytest.mark.parametrize("scheme", sorted(SCHEMES))
 def test_each_scheme_is_checked_and_settled(scheme: str) -> None:
-    plan = plan_day(six_bus().day(), scheme)
+    plan = plan_day(evening().day(), scheme)
     assert plan.is_as_wanted
     assert plan.settlement is not None
     assert plan.settlement.total == 0
@@ -215,7 +224,7 @@ def test_each_scheme_is_checked_and_settled(scheme: str) -> None:
 
 def test_masks_come_from_the_randomness_that_is_given() -> None:
     """A run with a seed can be repeated to the last bit; the system's cannot."""
-    day = six_bus().day()
+    day = evening().day()
     seeds = [1, 1, 2]
     plans = [plan_day(day, "masked", randomness=SeededRandomness(seed)).outcome for seed in seeds]
     one, again, other = (np.concatenate(plan.setpoints) for plan in plans)

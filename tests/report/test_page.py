@@ -13,10 +13,11 @@ import pytest
 from plotly.offline import get_plotlyjs
 
 from veilgrid.plan.schemes import SCHEMES
+from veilgrid.report.check_text import certificate
 from veilgrid.report.page import PICTURES, render, render_compare
 from veilgrid.report.plots.charts import _peak
 from veilgrid.report.plots.style import View, packed
-from veilgrid.report.text import certificate, saving_percent
+from veilgrid.report.text import saving_percent
 
 NAMES = {"feeder", "voltage", "dispatch", "prices", "convergence", "savings", "batteries",
          "loading"}  # fmt: skip

@@ -8,8 +8,8 @@ from click.core import ParameterSource
 from rich.console import Console
 from rich.table import Table
 
-from veilgrid.cli._console import plain_console
-from veilgrid.cli._progress import shown
+from veilgrid.cli.console import plain_console
+from veilgrid.cli.progress import shown
 from veilgrid.cli.warnings import tell
 from veilgrid.coordination.outcome import Interrupted, Progress, ProgressSink, RunStatus
 from veilgrid.errors import Finding, InputError, RunAborted
@@ -17,8 +17,8 @@ from veilgrid.grid.day import Day
 from veilgrid.plan.day_plan import DayPlan
 from veilgrid.plan.pipeline import plan_day
 from veilgrid.plan.schemes import MPC_SCHEME, SCHEMES
+from veilgrid.report.check_text import why_infeasible
 from veilgrid.report.summary import obstacle_summary
-from veilgrid.report.text import why_infeasible
 from veilgrid.scenario.folders import open_scenario
 from veilgrid.scenario.scenario import BUNDLED_DAY, Scenario
 from veilgrid.secret import randomness_of
@@ -124,7 +124,12 @@ def _extra_cost(change_percent: float, honest_cost: float) -> float:
 @click.command("attack")
 @click.argument("scenario", default=BUNDLED_DAY)
 @click.option(
-    "--case", type=click.Choice([*CASES, *FURTHER_CASES]), required=True, help="Attack to run."
+    "--case",
+    type=click.Choice([*CASES, *FURTHER_CASES]),
+    required=True,
+    help="Attack to run: a site that deviates from its bid (dishonest-site), a dispatcher that "
+    "favours a site (colluding-dispatcher), a site that stops responding (refusing-site) or delays "
+    "convergence (stalling-site), or a computing party that sends wrong shares (corrupt-party).",
 )
 @click.option(
     "--scheme",
@@ -180,7 +185,7 @@ _OUTCOMES = {
     "stalled": "there is no common plan, so every site plans alone",
     "contained": "the attacker is excluded and gains nothing",
 }
-"""What each outcome means for the community."""
+"""The meaning of each outcome for the community."""
 
 
 def _show(result: AttackResult, opened: Scenario, honest_cost: float | None) -> None:

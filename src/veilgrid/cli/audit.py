@@ -8,9 +8,9 @@ import click
 from rich.console import Console
 from rich.table import Table
 
-from veilgrid.cli._console import plain_console
-from veilgrid.cli._progress import shown
 from veilgrid.cli.attack import DEFAULT_SCHEME, site_of
+from veilgrid.cli.console import plain_console
+from veilgrid.cli.progress import shown
 from veilgrid.cli.warnings import tell
 from veilgrid.cli.workers import counted, with_workers
 from veilgrid.coordination.outcome import RunStatus

@@ -111,8 +111,10 @@ def pandapower(
         files = sorted(profiles.iterdir()) if profiles.is_dir() else [profiles]
         contents = {file.name: _contents(file) for file in files if not file.is_dir()}
         series, horizon, notes = read_profiles(opened, contents, time_zone)
-        found = all_from_pandapower(opened, replace(choices, profiles=series, horizon=horizon))
-        return [replace(one, remarks=(*notes.remarks, *one.remarks)) for one in found]
+        scenarios = all_from_pandapower(opened, replace(choices, profiles=series, horizon=horizon))
+        return [
+            replace(scenario, remarks=(*notes.remarks, *scenario.remarks)) for scenario in scenarios
+        ]
 
     _run(build, options["out"], as_json)
 
@@ -126,7 +128,7 @@ def _contents(file: Path) -> bytes:
 
 
 def _choices(name: str, options: dict[str, Any]) -> ImportChoices:
-    """Take over what the options say of prices."""
+    """Return the import settings for the price options."""
     buy, sell = options["buy"], options["sell"]
     if buy is None and sell is not None:
         raise InputError([Finding("option --sell", "is given without --buy")])
@@ -150,11 +152,13 @@ def _run(build: Callable[[], list[Scenario]], out: Path | None, as_json: bool) -
     except VeilgridError as error:
         findings = error.findings if isinstance(error, InputError) else ()
         if as_json:
-            found = findings or (Finding("import", str(error)),)
-            click.echo(json.dumps({"scenario": None, "scenarios": [], "findings": _listed(found)}))
+            errors = findings or (Finding("import", str(error)),)
+            click.echo(json.dumps({"scenario": None, "scenarios": [], "findings": _listed(errors)}))
         click.echo(f"error: {error}", err=True)
         sys.exit(error.exit_code)
-    remarks = tuple(dict.fromkeys(one for scenario in scenarios for one in scenario.remarks))
+    remarks = tuple(
+        dict.fromkeys(finding for scenario in scenarios for finding in scenario.remarks)
+    )
     tell(remarks)
     if as_json:
         paths = [str(folder) for folder in folders]
@@ -173,7 +177,7 @@ def _run(build: Callable[[], list[Scenario]], out: Path | None, as_json: bool) -
 
 
 def _folder(scenario: Scenario, out: Path | None, number: int) -> Path:
-    """Return where a scenario goes; ``number`` > 0 if it is one of several."""
+    """Return a scenario's folder; ``number`` > 0 if it is one of several."""
     if out is None:
         return Path(scenario.name)
     return out.with_name(f"{out.name}-{number}") if number else out

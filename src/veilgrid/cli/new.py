@@ -63,7 +63,7 @@ def new(
 
 
 def _day(text: str | None, time_zone: str) -> date:
-    """Return the day that is meant; without a text it is tomorrow in the zone."""
+    """Parse the date; the default is tomorrow in the given time zone."""
     try:
         zone = ZoneInfo(time_zone)
     except (ZoneInfoNotFoundError, ValueError, OSError) as error:

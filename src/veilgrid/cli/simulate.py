@@ -172,8 +172,8 @@ def _show(simulated: SimulatedDay, currency: str) -> None:
         click.echo(f"iterations  {result.iterations}, {result.steps} steps on the ledger")
         click.echo(f"excluded    {', '.join(result.excluded) or 'nobody'}")
         click.echo(f"replaced    {', '.join(dict.fromkeys(result.dropped_workers)) or 'nobody'}")
-    for who, why in simulated.refused.items():
-        click.echo(f"refused     {who}: {why}")
+    for node, why in simulated.refused.items():
+        click.echo(f"refused     {node}: {why}")
     click.echo(f"events      {simulated.step_count}, {simulated.crash_count} crashes")
     click.echo(f"digest      {simulated.digest}")
     for violation in simulated.violations:

@@ -134,7 +134,7 @@ def verify(
         if not evidence or proofs or ledger or is_proving or readings or terms:
             advice = "name a statement, a ledger export, or evidence with --attestation"
             raise InputError([Finding("EXPORT", "is missing", advice)])
-        accepted = all(one["accepted"] for one in attestations)
+        accepted = all(check["accepted"] for check in attestations)
         if as_json:
             click.echo(json.dumps({"accepted": accepted, "attestations": attestations}))
         else:
@@ -144,12 +144,14 @@ def verify(
     if out is not None and not checked.problems:
         _write_proof(export, prove_record, prove_prefix, out)
         proofs = (*proofs, out)
-    shown = [
+    proof_checks = [
         {"path": str(path), "problems": check_proof(path.read_bytes(), str(path), checked)}
         for path in proofs
     ]
-    accepted = not checked.problems and not any(one["problems"] for one in (*shown, *attestations))
-    found = {
+    accepted = not checked.problems and not any(
+        check["problems"] for check in (*proof_checks, *attestations)
+    )
+    report = {
         "accepted": accepted,
         "ledger": checked.ledger.hex(),
         "is_ledger_expected": ledger is not None and checked.ledger.hex() == ledger.lower(),
@@ -158,13 +160,13 @@ def verify(
         "root": checked.root.hex(),
         "signers": list(checked.signers),
         "problems": list(checked.problems),
-        "proofs": shown,
+        "proofs": proof_checks,
         "attestations": attestations,
     }
     if as_json:
-        click.echo(json.dumps(found))
+        click.echo(json.dumps(report))
     else:
-        _print(found, ledger is None)
+        _print(report, ledger is None)
         verify_attestation.show(attestations)
     return 0 if accepted else 1
 
@@ -197,15 +199,15 @@ def _write_proof(export: Path, index: int | None, count: int | None, out: Path) 
     out.write_bytes(proof)
 
 
-def _print(found: dict[str, object], is_name_unknown: bool) -> None:
-    verdict = "accepted" if found["accepted"] else "NOT accepted"
-    click.echo(f"{verdict}: {found['records']} records up to sequence {found['sequence']}")
-    click.echo(f"ledger  {found['ledger']}")
-    click.echo(f"root    {found['root']}")
-    click.echo(f"signers {', '.join(map(str, found['signers']))}")  # type: ignore[call-overload]
-    for problem in found["problems"]:  # type: ignore[attr-defined]
+def _print(report: dict[str, object], is_name_unknown: bool) -> None:
+    verdict = "accepted" if report["accepted"] else "NOT accepted"
+    click.echo(f"{verdict}: {report['records']} records up to sequence {report['sequence']}")
+    click.echo(f"ledger  {report['ledger']}")
+    click.echo(f"root    {report['root']}")
+    click.echo(f"signers {', '.join(map(str, report['signers']))}")  # type: ignore[call-overload]
+    for problem in report["problems"]:  # type: ignore[attr-defined]
         click.echo(f"  - {problem}")
-    for proof in found["proofs"]:  # type: ignore[attr-defined]
+    for proof in report["proofs"]:  # type: ignore[attr-defined]
         click.echo(f"proof {proof['path']}: {'; '.join(proof['problems']) or 'holds'}")
     if is_name_unknown:
         click.echo("compare the ledger's name with one that you trust, or pass it with --ledger")

@@ -4,7 +4,7 @@ from collections.abc import Iterable, Sequence
 
 import click
 
-from veilgrid.cli._console import escape_controls
+from veilgrid.cli.console import escape_controls
 from veilgrid.errors import Finding
 from veilgrid.scenario.scenario import Scenario
 
@@ -27,5 +27,5 @@ def tell_of_days(days: Sequence[Scenario]) -> None:
         for line in dict.fromkeys(str(remark) for remark in day.remarks):
             owners.setdefault(line, []).append(day.name)
     for line, names in owners.items():
-        whose = "" if len(names) == len(days) else f"{', '.join(names)}: "
-        click.echo(escape_controls(f"remark: {whose}{line}"), err=True)
+        prefix = "" if len(names) == len(days) else f"{', '.join(names)}: "
+        click.echo(escape_controls(f"remark: {prefix}{line}"), err=True)

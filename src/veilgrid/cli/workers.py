@@ -10,7 +10,7 @@ import click
 JOBS_HELP: Final = "Number of parallel processes on this machine. Default: 1."
 CLUSTER_HELP: Final = "Address of a Dask scheduler to run the work on, e.g. tcp://10.0.0.5:8786."
 LINE_INTERVAL_S: Final = 10.0
-"""Where stderr is no terminal, a line is printed at most so often."""
+"""The minimum time between two progress lines if stderr is not a terminal."""
 
 
 def with_workers(command: Callable[..., Any]) -> Callable[..., Any]:
@@ -20,8 +20,8 @@ def with_workers(command: Callable[..., Any]) -> Callable[..., Any]:
 
 
 @contextmanager
-def counted(total: int, what: str) -> Iterator[Callable[[], None]]:
-    """Show how many of ``total`` are done and how long the rest may take; call for each done."""
+def counted(total: int, noun: str) -> Iterator[Callable[[], None]]:
+    """Show a progress bar of ``total`` tasks; yield the function that marks one as done."""
     from rich.console import Console
     from rich.progress import (
         BarColumn,
@@ -34,11 +34,11 @@ def counted(total: int, what: str) -> Iterator[Callable[[], None]]:
     console = Console(stderr=True)
     began = last = time.monotonic()
     done = 0
-    columns = (TextColumn(what), BarColumn(), MofNCompleteColumn(), TimeRemainingColumn())
+    columns = (TextColumn(noun), BarColumn(), MofNCompleteColumn(), TimeRemainingColumn())
     with Progress(
         *columns, console=console, transient=True, disable=not console.is_terminal
     ) as bar:
-        task = bar.add_task(what, total=total)
+        task = bar.add_task(noun, total=total)
 
         def one_more() -> None:
             nonlocal done, last
@@ -48,21 +48,21 @@ def counted(total: int, what: str) -> Iterator[Callable[[], None]]:
             if not console.is_terminal and now - last > LINE_INTERVAL_S and done < total:
                 last = now
                 left = (now - began) / done * (total - done)
-                click.echo(f"{done} of {total} {what}, about {_duration(left)} left", err=True)
+                click.echo(f"{done} of {total} {noun}, about {_duration(left)} left", err=True)
 
         yield one_more
 
 
 @contextmanager
 def stages(title: str) -> Iterator[Callable[[str], None]]:
-    """Show what a long round is at; call with a few words for each stage."""
+    """Show the stage of a long computation; yield the function that sets it."""
     from rich.console import Console
     from rich.text import Text
 
     console = Console(stderr=True)
     last = time.monotonic()
 
-    def told(text: str) -> None:
+    def set_stage(text: str) -> None:
         nonlocal last
         if console.is_terminal:
             status.update(Text(f"{title}: {text}"))
@@ -71,7 +71,7 @@ def stages(title: str) -> Iterator[Callable[[str], None]]:
             click.echo(f"{title}: {text}", err=True)
 
     with console.status(Text(title)) as status:
-        yield told
+        yield set_stage
 
 
 def _duration(seconds: float) -> str:

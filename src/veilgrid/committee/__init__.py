@@ -1,1 +1,1 @@
-"""State machines of the standing committee, a long-running MPC service."""
+"""State machines of the committee service, which computes private queries in every interval."""

@@ -1,4 +1,4 @@
-"""A standing committee's coordinator, which starts rounds and forwards the sources' messages.
+"""The committee service's coordinator, which starts rounds and forwards the sources' messages.
 
 It sees who sends and when, and the results, but no reading: the messages that it forwards are
 secret-shared and carry a MAC for each party. A
@@ -148,9 +148,11 @@ class CommitteeCoordinator:
         """Advance by one event. All branching on event kind happens here."""
         match event:
             case TimerFired(name) if name == START:
-                # A party that has them already says so again.
+                # A party that has the keys confirms them again.
                 return [
-                    effect for joined in self._joined.values() for effect in self._hand_on(joined)
+                    effect
+                    for joined in self._joined.values()
+                    for effect in self._forward_keys(joined)
                 ]
             case TimerFired(name) if name.startswith(_WINDOW):
                 return self._close(int(name.removeprefix(_WINDOW)))
@@ -163,27 +165,29 @@ class CommitteeCoordinator:
             case Received(sender, Handed(ticket, wire.Reading() as reading)) if sender == self.me:
                 return self._take(ticket, reading)
             case Received(sender, message) if sender in self._agreed.terms.parties:
-                return self._heard(self._agreed.terms.parties.index(sender) + 1, event, message)
+                return self._on_message(
+                    self._agreed.terms.parties.index(sender) + 1, event, message
+                )
             case TimerFired() if self._caller is not None:
-                return self._translated(self._caller.handle(event))
+                return self._translate_effects(self._caller.handle(event))
             case _:
                 return []
 
-    def _heard(self, party_index: int, event: Received, message: Any) -> list[Effect]:
+    def _on_message(self, party_index: int, event: Received, message: Any) -> list[Effect]:
         match message:
             case Entry() as entry:
                 return self._on_entry(party_index, entry)
             case Admitted() as admitted:
                 return self._on_admitted(party_index, admitted)
             case PartyFigure() as found:
-                return self._on_found(party_index, found)
+                return self._on_party_result(party_index, found)
             case Present(named, last) if named == party_index:
                 self._present[party_index] = max(last, self._present.get(party_index, 0))
             case RoundVerdict():
                 pass
             case _:
                 return []
-        return [] if self._caller is None else self._translated(self._caller.handle(event))
+        return [] if self._caller is None else self._translate_effects(self._caller.handle(event))
 
     # -- intervals --------------------------------------------------------------------------------
 
@@ -225,7 +229,7 @@ class CommitteeCoordinator:
             patience_ns=timing.verdicts_ns,
             first_number=lambda: self._budget.first_number(self._time_s),
         )
-        return [*before, *self._translated(self._caller.handle(TimerFired(START)))]
+        return [*before, *self._translate_effects(self._caller.handle(TimerFired(START)))]
 
     def _has_room(self, time_s: int) -> bool:
         """Return whether a further round ends before that of the present interval is due."""
@@ -258,13 +262,13 @@ class CommitteeCoordinator:
             for (together, _), receipts in self._admitted.items()
         )
 
-    def _translated(self, effects: Sequence[Effect]) -> list[Effect]:
+    def _translate_effects(self, effects: Sequence[Effect]) -> list[Effect]:
         """Return the round coordinator's effects, plus the resulting replies and log records."""
         out: list[Effect] = []
         for effect in effects:
             match effect:
                 case Send(_, Close()):
-                    continue  # The committee stands: another round follows.
+                    continue  # The service continues with the next round.
                 case Send(to, Call(number=number)) if not self._is_present(number):
                     out.append(Send(to, RollCall(number)))
                     continue
@@ -275,10 +279,10 @@ class CommitteeCoordinator:
             match effect:
                 case Persist(Called(call) as called):
                     self._former = [called]
-                    out += self._called(call)
+                    out += self._on_called(call)
                 case Persist(Concluded(round_report)):
                     self._learn(round_report)
-                    out += self._concluded(round_report)
+                    out += self._on_concluded(round_report)
         return out
 
     def _is_present(self, number: int) -> bool:
@@ -286,25 +290,25 @@ class CommitteeCoordinator:
         call = None if self._caller is None else self._caller.call
         return call is not None and call.number == number
 
-    def _called(self, call: Call) -> list[Effect]:
+    def _on_called(self, call: Call) -> list[Effect]:
         terms = self._agreed.terms
         session = terms.session(call.number, call.members, call.degree)
         last = next(reversed(self._rounds.values()), None)
         round_ = _Round(call, session, self._time_s, last.session if last else b"")
         if self._held is not None:
             self._held.begin(session, tuple(call.members), self._time_s)
-        kept = [*self._rounds.items(), (call.number, round_)]
-        self._rounds = dict(kept[-_ROUNDS_KEPT:])
+        retained = [*self._rounds.items(), (call.number, round_)]
+        self._rounds = dict(retained[-_ROUNDS_KEPT:])
         moment = RoundTime(call.number, self._time_s, self._last)
         return [Send(name, moment) for name in terms.parties]
 
-    def _concluded(self, report: RoundReport) -> list[Effect]:
+    def _on_concluded(self, report: RoundReport) -> list[Effect]:
         if report.kind in ("finished", "refused"):
-            return []  # The figure follows, or why there is none.
+            return []  # The result or the reason for its absence follows.
         if self._held is not None:
-            self._held.times_s.clear()  # Who knows how far each party came.
-        who = ", ".join(report.culprits) or "a party"
-        detail = f"{who} has failed; the round is repeated"
+            self._held.times_s.clear()  # It is unknown how far each party got.
+        culprits = ", ".join(report.culprits) or "a party"
+        detail = f"{culprits} has failed; the round is repeated"
         failed = Failed(self._time_s, f"round {report.number}: {detail}", is_final=False)
         return [
             Decide(failed),
@@ -327,15 +331,15 @@ class CommitteeCoordinator:
     def _join(self, ticket: int, joining: wire.Joining) -> list[Effect]:
         """Forward a source's keys to the parties."""
         source, members = joining.enrolment.source, joining.members
-        refused = self._refusal(joining)
+        refused = self._rejection_reason(joining)
         if refused:
-            return [_told(ticket, source, "refused", refused)]
+            return [_reply(ticket, source, "refused", refused)]
         joined = msgspec.convert(joining, Joined, from_attributes=True)
         self._joined[members, source], self._enrolments[source] = joined, joined.enrolment
         self._tickets[members, source], self._admitted[members, source] = ticket, {}
-        return self._hand_on(joined)
+        return self._forward_keys(joined)
 
-    def _refusal(self, joining: wire.Joining) -> str:
+    def _rejection_reason(self, joining: wire.Joining) -> str:
         agreed, enrolment = self._agreed, joining.enrolment
         source = enrolment.source
         if source not in agreed.rows:
@@ -355,7 +359,7 @@ class CommitteeCoordinator:
         invitation = self._agreed.invitation(enrolment.source)
         return verify(invitation, wire.ENROLMENT, statement, enrolment.signature)
 
-    def _hand_on(self, joined: Joined) -> list[Effect]:
+    def _forward_keys(self, joined: Joined) -> list[Effect]:
         return [Send(name, joined) for name in self._agreed.terms.names(joined.members)]
 
     def _on_admitted(self, party_index: int, admitted: Admitted) -> list[Effect]:
@@ -372,9 +376,9 @@ class CommitteeCoordinator:
                 return []
         ticket = self._tickets.pop(key, None)
         if ticket is None:
-            return []  # It has had its answer: the party has heard of it again after a restart.
+            return []  # The source was answered already; the party confirms again after a restart.
         if admitted.reason:
-            return [_told(ticket, admitted.source, "refused", admitted.reason)]
+            return [_reply(ticket, admitted.source, "refused", admitted.reason)]
         answer = wire.Answer(
             "registered", receipts=tuple(receipts[member] for member in admitted.members)
         )
@@ -400,7 +404,7 @@ class CommitteeCoordinator:
         )
         if round_ is None or held is not None:
             detail = "the round is over or unknown here; ask for the next"
-            return [_told(ticket, source, "again", detail)]
+            return [_reply(ticket, source, "again", detail)]
         refused = self._not_genuine(ticket, reading, tuple(round_.call.members))
         return refused or self._take_for(round_, ticket, submission)
 
@@ -411,10 +415,10 @@ class CommitteeCoordinator:
         source = reading.submission.client
         joined = self._joined.get((members, source))
         if joined is None or self._admitted[members, source].keys() != set(members):
-            return [_told(ticket, source, "unregistered", "not every party has its keys yet")]
+            return [_reply(ticket, source, "unregistered", "not every party has its keys yet")]
         about = wire.statement(self._agreed.name, *wire.about_reading(reading.submission))
         if not verify(joined.enrolment.verify_key, wire.READING, about, reading.signature):
-            return [_told(ticket, source, "refused", "the message is not signed with its key")]
+            return [_reply(ticket, source, "refused", "the message is not signed with its key")]
         return []
 
     def _take_for(self, round_: _Round, ticket: int, submission: Submission) -> list[Effect]:
@@ -423,7 +427,7 @@ class CommitteeCoordinator:
         if source in round_.sent:
             if round_.sent[source] != submission.correction:
                 detail = "the round has another reading of this source"
-                return [_told(ticket, source, "repeated", detail)]
+                return [_reply(ticket, source, "repeated", detail)]
             if round_.answer is not None:
                 return [Decide(SourceAnswer(ticket, source, round_.answer))]
             round_.tickets.append(ticket)
@@ -431,7 +435,7 @@ class CommitteeCoordinator:
         if round_.is_closed:
             is_again = round_.answer is not None and round_.answer.reason == "again"
             detail = f"round {round_.call.number} takes no more readings"
-            return [_told(ticket, source, "again" if is_again else "late", detail)]
+            return [_reply(ticket, source, "again" if is_again else "late", detail)]
         round_.sent[source] = submission.correction
         round_.tickets.append(ticket)
         sent: list[Effect] = [Send(name, submission) for name in self._names(round_)]
@@ -494,7 +498,7 @@ class CommitteeCoordinator:
         sent = [Send(name, message) for message in messages for name in self._names(round_)]
         return [*sent, Decide(RoundClosed(tuple(fresh)))]
 
-    def _on_found(self, party_index: int, signed: PartyFigure) -> list[Effect]:
+    def _on_party_result(self, party_index: int, signed: PartyFigure) -> list[Effect]:
         """Publish a result as soon as more than ``degree`` parties have signed it."""
         round_ = self._rounds.get(signed.number)
         party = self._agreed.terms.parties[party_index - 1]
@@ -509,11 +513,11 @@ class CommitteeCoordinator:
         signatures = {name: vote.signature.hex() for name, vote in sorted(alike.items())}
         line = msgspec.json.encode(wire.SignedFigure(msgspec.Raw(signed.figure), signatures))
         published = Published(signed.number, line)
-        kept: list[Effect] = []
-        if self._agreed.file.learns:  # Parties go by no older one, so it must not be lost.
-            self._last, kept = line, [Persist(published)]
+        retained: list[Effect] = []
+        if self._agreed.file.learns:  # Parties reject older results, so this one must be persisted.
+            self._last, retained = line, [Persist(published)]
         return [
-            *kept,
+            *retained,
             *(Send(name, published) for name in self._agreed.terms.parties),
             Decide(published),
             self._answer(round_, self._with_summary(line, signed.figure, alike)),
@@ -545,5 +549,5 @@ def records_to_retain(records: Sequence[CoordinatorRecord]) -> list[CoordinatorR
     return [*latest.values(), *present_days(records), *last, *proofs, *calls[-1:]]
 
 
-def _told(ticket: int, source: str, reason: str, detail: str) -> Decide:
+def _reply(ticket: int, source: str, reason: str, detail: str) -> Decide:
     return Decide(SourceAnswer(ticket, source, wire.Answer(reason, detail)))

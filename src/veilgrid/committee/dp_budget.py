@@ -1,4 +1,4 @@
-"""The differential-privacy budget of a standing committee [figures 7.5].
+"""The differential-privacy budget of the committee service [figures 7.5].
 
 Noise is calibrated for a fixed number of releases a day. Each day has exactly that many round
 numbers, and a party enters a number at most once. Every number is therefore charged, whichever

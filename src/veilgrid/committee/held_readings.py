@@ -28,8 +28,10 @@ class HeldMailbox(KeyedMailbox):
         The time of this round, and the maximum age of a message's round.
     """
 
-    def __init__(self, *given: Any, former: "HeldMailbox | None", time_s: int, hold_s: int) -> None:
-        super().__init__(*given)
+    def __init__(
+        self, *arguments: Any, former: "HeldMailbox | None", time_s: int, hold_s: int
+    ) -> None:
+        super().__init__(*arguments)
         known = former.times_s if former is not None else {}
         self.times_s: dict[bytes, int] = {
             session: then for session, then in known.items() if then >= time_s - hold_s

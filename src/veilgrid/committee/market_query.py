@@ -13,7 +13,7 @@ import numpy as np
 
 from veilgrid.analytics.aggregate.query import AggregateAnswer
 from veilgrid.analytics.market.auction import PLACE, RADIX, Price, digit_count, rule_for
-from veilgrid.analytics.market.orders import ORDERS_USUAL, STEP_DECIMALS, STEPS_MAX
+from veilgrid.analytics.market.orders import ORDERS_AT_FULL_RESOLUTION, STEP_DECIMALS, STEPS_MAX
 from veilgrid.analytics.market.program import SIDES, TwoSidedRound
 from veilgrid.analytics.query import Reputations
 from veilgrid.errors import Finding, InputError
@@ -146,7 +146,7 @@ class MarketQuery:
 
 def _scale_of(largest: float, count: int) -> float:
     """Return the largest fixed-point scale at which sums of orders can be compared."""
-    crowd = max(2 * count, ORDERS_USUAL) / ORDERS_USUAL
+    crowd = max(2 * count, ORDERS_AT_FULL_RESOLUTION) / ORDERS_AT_FULL_RESOLUTION
     decimals = STEP_DECIMALS
     while largest * crowd * 10.0**decimals >= STEPS_MAX:
         decimals -= 1

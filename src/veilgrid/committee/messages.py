@@ -1,4 +1,4 @@
-"""Messages, events and outcomes of a standing committee, besides the rounds of [mpc 11]."""
+"""Messages, events and outcomes of the committee service, besides the rounds of [mpc 11]."""
 
 import msgspec
 

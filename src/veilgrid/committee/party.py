@@ -1,7 +1,7 @@
-"""A standing committee's party, which admits sources, computes rounds and signs results [mpc 11].
+"""A party of the committee service: it admits sources, runs rounds and signs results [mpc 11].
 
 The life cycle of rounds and the choice of the computing parties are delegated to
-:class:`~veilgrid.mpc.session.member.Member`.
+:class:`~veilgrid.mpc.session.member.CommitteeMember`.
 """
 
 import json
@@ -54,7 +54,7 @@ Together = tuple[tuple[int, ...], int]
 
 
 class CommitteeParty:
-    """One party of a standing committee.
+    """One party of the committee service.
 
     Parameters
     ----------
@@ -118,7 +118,7 @@ class CommitteeParty:
     def handle(self, event: Event) -> list[Effect]:
         """Advance by one event."""
         match event:
-            case Received(_, Said()):  # Nearly all events are.
+            case Received(_, Said()):  # The most frequent event.
                 pass
             case Received(sender, Due(time_s)) if sender == self.me:
                 self._now_s = time_s
@@ -135,7 +135,7 @@ class CommitteeParty:
             case Received(_, message) if isinstance(message, _COMMITTEE):
                 return []
             case Received(sender, Call() as call) if sender == self._coordinator:
-                if refused := self._refusal(call.number, len(call.members)):
+                if refused := self._rejection_reason(call.number, len(call.members)):
                     return [Decide(Failed(self._time_s(call.number), refused, is_final=False))]
                 self._together = tuple(call.members), call.degree
                 self._round_s = self._time_s(call.number)
@@ -152,7 +152,7 @@ class CommitteeParty:
                     self._standings = self._memory.standings
                     effects.append(self._entry(entered))
                 case Decide(Outcome() as outcome):
-                    effects += self._found(outcome)
+                    effects += self._sign_result(outcome)
         return effects
 
     # -- sources ----------------------------------------------------------------------------------
@@ -229,7 +229,7 @@ class CommitteeParty:
 
     # -- rounds -----------------------------------------------------------------------------------
 
-    def _refusal(self, number: int, member_count: int) -> str:
+    def _rejection_reason(self, number: int, member_count: int) -> str:
         """Return why a round is rejected: its interval is not current, or it is over budget."""
         moment = self._moments.get(number)
         if moment is None:
@@ -267,11 +267,11 @@ class CommitteeParty:
         invariant(len(self._together[0]) == n, "a mailbox is made for the call that came last")
         keys = self._source_keys.setdefault(self._together, {})
         layout = self._agreed.computation.layout
-        given = party, n, degree, session, clients, box_key, layout, keys
+        arguments = party, n, degree, session, clients, box_key, layout, keys
         hold_s, former = self._agreed.file.hold_s, self._held.get(self._together)
         if hold_s is None:
-            return KeyedMailbox(*given)
-        mailbox = HeldMailbox(*given, former=former, time_s=self._round_s, hold_s=hold_s)
+            return KeyedMailbox(*arguments)
+        mailbox = HeldMailbox(*arguments, former=former, time_s=self._round_s, hold_s=hold_s)
         self._held, self._former = {self._together: mailbox}, former.session if former else b""
         return mailbox
 
@@ -285,7 +285,7 @@ class CommitteeParty:
         signature = wire.sign_statement(self._agreed.name, wire.ROUND, self._signer, *about)
         return Send(self._coordinator, Entry(*about, signature, self._former))
 
-    def _found(self, outcome: Outcome) -> list[Effect]:
+    def _sign_result(self, outcome: Outcome) -> list[Effect]:
         if outcome.kind not in ("finished", "refused"):
             return []
         marks = [mark for mailbox in self._held.values() for mark in mailbox.marks()]
@@ -304,10 +304,10 @@ class CommitteeParty:
             learnt = [Persist(ReputationsUpdated(self._memory.number))]
         return [*learnt, Decide(published)]
 
-    def _is_signed(self, octets: bytes) -> bool:
+    def _is_signed(self, encoded: bytes) -> bool:
         """Return whether more than ``degree`` parties have signed a result."""
         try:
-            line = msgspec.json.decode(octets, type=wire.SignedFigure)
+            line = msgspec.json.decode(encoded, type=wire.SignedFigure)
         except (msgspec.DecodeError, UnicodeDecodeError):
             return False
         keys = {str(name): self._keys_of[name] for name in self._agreed.terms.parties}
@@ -346,8 +346,8 @@ def figure_of(
     }
     if outcome.kind == "refused":
         why, _, _ = outcome.reason.partition(";")  # What follows is advice for who runs one round.
-        kept = {"standings": encode_reputations(standings)} if file.learns else {}
-        return json.dumps({**payload, **kept, "withheld": why}).encode()
+        carried = {"standings": encode_reputations(standings)} if file.learns else {}
+        return json.dumps({**payload, **carried, "withheld": why}).encode()
     answer, details = agreed.computation.answer(outcome.result, standings)
     flags = outcome.result["flags"]
     rejected = [

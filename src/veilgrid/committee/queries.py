@@ -1,4 +1,4 @@
-"""The daily number of releases of a standing committee's differentially private queries."""
+"""The daily number of releases of the committee service's differentially private queries."""
 
 from typing import Final
 

@@ -1,4 +1,4 @@
-"""A standing committee's reputations, which are stored in its last signed result.
+"""The committee service's reputations, which are stored in its last signed result.
 
 All parties therefore use the same weights, including one that was offline. The reputations cannot
 be rolled back, because a party rejects any result that is older than one it already knows.

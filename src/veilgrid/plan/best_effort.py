@@ -1,9 +1,9 @@
 """Best-effort planning: minimise the shortfall when not every demand can be met.
 
-First one central plan in which every wish may be missed at a price far above all others: the
-energy of a car, of a flexible load, of a battery's end, the heat of a building and, dearer still,
-load that the network cannot carry. What it misses is taken off the wishes; the rest is an ordinary
-day.
+A central plan is solved first in which every energy demand is a soft constraint with a high
+penalty: the energy of a car or a flexible load, a battery's final energy, a building's heat and, at
+a still higher penalty, the fixed load. The demands are then reduced by the shortfalls of that plan,
+and the remainder is planned as an ordinary day.
 """
 
 from collections.abc import Iterator
@@ -24,41 +24,41 @@ from veilgrid.plan.day_plan import DayPlan
 from veilgrid.plan.pipeline import plan_day
 from veilgrid.scenario.scenario import Scenario
 
-WISH_PRICE: Final = 30.0
-LOAD_PRICE: Final = 300.0
-"""What a missed wish and load that is not served cost, in multiples of the day's highest price."""
+DEMAND_PENALTY: Final = 30.0
+LOAD_PENALTY: Final = 300.0
+"""Penalties of an unmet device demand and of unserved load, times the day's highest price."""
 
-NOTHING_MWH: Final = 1e-6
-"""Less is not lacking: the solver's tolerance."""
+TOLERANCE_MWH: Final = 1e-6
+"""A smaller shortfall is within the solver's tolerance and is not reported."""
 
-SPARED: Final = (1e-4, 1e-3, 1e-2, 1e-1)
-"""Shares of what is lacking that are spared beyond it, until the rest can be planned: losses differ
-between the first plan and the last."""
+MARGINS: Final = (1e-4, 1e-3, 1e-2, 1e-1)
+"""Fractions by which the shortfalls are increased in turn until the remainder is feasible; losses
+differ between the first plan and the last."""
 
-_HELPS: Final = {
+_SLACK_SIGNS: Final = {
     "charged energy": 1.0,
     "energy in the window": 1.0,
     "stored energy": -1.0,
     "stored heat": -1.0,
 }
-"""Rows that hold a device's wish, and the sign with which missing energy enters them."""
+"""The constraint rows that hold a device's demand, and the sign of the slack variable in them."""
 
 
 @dataclass(frozen=True, kw_only=True)
 class Shortfall:
-    """What one device, or a site's load, lacks.
+    """The unmet demand of one device or of a site's load.
 
     Attributes
     ----------
     site
         Name of the bus.
     device
-        Whose wish is missed; ``None`` = the load of the site.
+        Name of the device; ``None`` for the site's load.
     what
         ``energy``, ``final energy``, ``heat`` or ``load``.
     mwh : > 0
     first, last
-        Intervals: those in which heat or load is missing, or those in which energy could be had.
+        The intervals in which heat or load is missing, or in which the energy could be drawn.
     """
 
     site: str
@@ -70,107 +70,120 @@ class Shortfall:
     horizon: Horizon = field(repr=False)
 
     def __str__(self) -> str:
-        whose = f"device {self.device}" if self.device else "load"
+        owner = f"device {self.device}" if self.device else "load"
         amount = f"{1000.0 * self.mwh:.4g} kWh" if self.mwh < 1.0 else f"{self.mwh:.4g} MWh"
         if self.what == "final energy":
-            return f"bus {self.site}, {whose}: {amount} are missing at the end"
+            return f"bus {self.site}, {owner}: {amount} are missing at the end"
         begin, end = self.horizon.local_time(self.first), self.horizon.local_time(self.last + 1)
-        which = f"intervals {self.first} to {self.last}"
+        intervals = f"intervals {self.first} to {self.last}"
         if self.first == self.last:
-            which = f"interval {self.first}"
+            intervals = f"interval {self.first}"
         return (
-            f"bus {self.site}, {whose}: {amount}{' of heat' * (self.what == 'heat')} are missing "
-            f"between {begin:%H:%M} and {end:%H:%M}, {which}"
+            f"bus {self.site}, {owner}: {amount}{' of heat' * (self.what == 'heat')} are missing "
+            f"between {begin:%H:%M} and {end:%H:%M}, {intervals}"
         )
 
 
 @dataclass(frozen=True, kw_only=True)
 class BestEffort:
-    """A plan and what it lacks of what was wanted, most first; nothing if everything can be had."""
+    """A plan with its shortfalls, largest first; there are none if all demands are met."""
 
     plan: DayPlan
     lacking: tuple[Shortfall, ...]
 
 
 def plan_best_effort(day: Day | Scenario, scheme: str = "exchange", **options: Any) -> BestEffort:
-    """Plan a day that cannot be had as it is wanted.
+    """Plan a day on which not every demand can be met.
 
     Parameters
     ----------
     day, scheme, options
-        As of :func:`veilgrid.plan.pipeline.plan_day`. What is lacking is found in the open, by one
-        central plan; only the rest is planned under the scheme.
+        As for :func:`veilgrid.plan.pipeline.plan_day`. The shortfalls are determined from all
+        sites' data by one central plan; only the remainder is planned under the scheme.
     """
     day = day.day() if isinstance(day, Scenario) else day
-    soft = [_softened(day, site) for site in day.sites]
-    first = plan_day(replace(day, sites=tuple(one.site for one in soft)), "central")
-    if not first.outcome.setpoints:
+    relaxed_sites = [_relax_site(day, site) for site in day.sites]
+    central_plan = plan_day(
+        replace(day, sites=tuple(relaxed.site for relaxed in relaxed_sites)), "central"
+    )
+    if not central_plan.outcome.setpoints:
         return BestEffort(plan=plan_day(day, scheme, **options), lacking=())
-    missed = [one.missed(x) for one, x in zip(soft, first.outcome.setpoints, strict=True)]
-    for share in SPARED:
-        spared = [one.more(amounts, share) for one, amounts in zip(soft, missed, strict=True)]
-        sites = tuple(one.without(amounts) for one, amounts in zip(soft, spared, strict=True))
+    missed = [
+        relaxed.slacks(x)
+        for relaxed, x in zip(relaxed_sites, central_plan.outcome.setpoints, strict=True)
+    ]
+    for share in MARGINS:
+        reductions = [
+            relaxed.add_margin(amounts, share)
+            for relaxed, amounts in zip(relaxed_sites, missed, strict=True)
+        ]
+        sites = tuple(
+            relaxed.reduce_demands(amounts)
+            for relaxed, amounts in zip(relaxed_sites, reductions, strict=True)
+        )
         plan = plan_day(replace(day, sites=sites), scheme, **options)
         if plan.outcome.status is not RunStatus.INFEASIBLE:
             break
-    found = [
-        lack
-        for one, amounts in zip(soft, spared, strict=True)
-        for lack in one.shortfalls(amounts, day)
+    shortfalls = [
+        shortfall
+        for relaxed, amounts in zip(relaxed_sites, reductions, strict=True)
+        for shortfall in relaxed.shortfalls(amounts, day)
     ]
-    return BestEffort(plan=plan, lacking=tuple(sorted(found, key=lambda lack: -lack.mwh)))
+    return BestEffort(
+        plan=plan, lacking=tuple(sorted(shortfalls, key=lambda shortfall: -shortfall.mwh))
+    )
 
 
 @dataclass(frozen=True)
-class _Wish:
-    """One row of a site that may be missed: whose, what, by how much, when it could be met."""
+class _Demand:
+    """A constraint row that may be violated, with its largest slack and its time window."""
 
     device: str
     what: str
     row: int
     sign: float
-    most: float
+    limit: float
     first: int
     last: int
 
 
 @dataclass(frozen=True)
-class _Soft:
-    """A site whose wishes may be missed, beside the site as it is wanted.
+class _RelaxedSite:
+    """A site with soft demand constraints, together with the original site.
 
-    The last variables of ``site`` are one for each of ``wishes``, energy, and one an interval for
-    load that is not served.
+    The last variables of ``site`` are slacks: an energy for each device demand, then the unserved
+    load of each interval.
     """
 
-    wanted: Site
+    original: Site
     site: Site
-    wishes: tuple[_Wish, ...]
+    demands: tuple[_Demand, ...]
 
-    def missed(self, x: Floats) -> Floats:
-        """Return what set-points miss: an energy for each wish, then (interval,) powers."""
-        return np.maximum(x[len(self.wanted.linear) :], 0.0)
+    def slacks(self, x: Floats) -> Floats:
+        """Return the slacks of a solution: an energy for each demand, then (interval,) powers."""
+        return np.maximum(x[len(self.original.linear) :], 0.0)
 
-    def more(self, missed: Floats, share: float) -> Floats:
-        """Return what is missed if so much more is spared, never more than was wanted."""
-        most = self.site.upper[len(self.wanted.linear) :]
-        return np.asarray(np.minimum(missed * (1.0 + share), most))
+    def add_margin(self, missed: Floats, share: float) -> Floats:
+        """Increase the slacks by a fraction, but not beyond the demands."""
+        limit = self.site.upper[len(self.original.linear) :]
+        return np.asarray(np.minimum(missed * (1.0 + share), limit))
 
-    def without(self, missed: Floats) -> Site:
-        """Return the site without what it cannot have."""
-        site = self.wanted
+    def reduce_demands(self, missed: Floats) -> Site:
+        """Return the original site with its demands reduced by the slacks."""
+        site = self.original
         if not missed.any():
             return site
         lower = self.site.lower[: len(site.lower)].copy()
         row_lower, row_upper = site.row_lower.copy(), site.row_upper.copy()
-        for wish, amount in zip(self.wishes, missed, strict=False):
-            if wish.what == "final energy":
-                lower[_first_energy(site, wish.device) + wish.last] -= amount
+        for demand, amount in zip(self.demands, missed, strict=False):
+            if demand.what == "final energy":
+                lower[_first_energy(site, demand.device) + demand.last] -= amount
                 continue
-            row_lower[wish.row] -= wish.sign * amount
-            if site.row_upper[wish.row] == site.row_lower[wish.row]:
-                row_upper[wish.row] = row_lower[wish.row]
-        unserved = missed[len(self.wishes) :]
-        metered = _rows(site).get(("contract", "net demand"))
+            row_lower[demand.row] -= demand.sign * amount
+            if site.row_upper[demand.row] == site.row_lower[demand.row]:
+                row_upper[demand.row] = row_lower[demand.row]
+        unserved = missed[len(self.demands) :]
+        metered = _row_slices(site).get(("contract", "net demand"))
         if metered is not None:
             row_lower[metered] -= unserved
             row_upper[metered] -= unserved
@@ -185,56 +198,59 @@ class _Soft:
         )
 
     def shortfalls(self, missed: Floats, day: Day) -> Iterator[Shortfall]:
-        """Describe what is missed; intervals that follow each other are one shortfall."""
-        base, hours, name = day.network.base_mva, day.horizon.hours, str(self.wanted.name)
+        """Describe the slacks, merging consecutive intervals into one shortfall."""
+        base, hours, name = day.network.base_mva, day.horizon.hours, str(self.original.name)
         parts: list[tuple[str | None, str, float, int, int]] = []
-        for wish, amount in zip(self.wishes, missed, strict=False):
-            parts.append((wish.device, wish.what, amount * base, wish.first, wish.last))
-        for interval, power in enumerate(missed[len(self.wishes) :]):
+        for demand, amount in zip(self.demands, missed, strict=False):
+            parts.append((demand.device, demand.what, amount * base, demand.first, demand.last))
+        for interval, power in enumerate(missed[len(self.demands) :]):
             parts.append((None, "load", power * base * hours, interval, interval))
-        found: list[Shortfall] = []
-        for device, what, mwh, first, last in parts:
-            if mwh <= NOTHING_MWH:
+        merged: list[Shortfall] = []
+        for device, kind, mwh, first, last in parts:
+            if mwh <= TOLERANCE_MWH:
                 continue
-            before = found[-1] if found else None
-            if before and (before.device, before.what, before.last + 1) == (device, what, first):
-                found[-1] = replace(before, mwh=before.mwh + mwh, last=last)
+            before = merged[-1] if merged else None
+            if before and (before.device, before.what, before.last + 1) == (device, kind, first):
+                merged[-1] = replace(before, mwh=before.mwh + mwh, last=last)
                 continue
-            found.append(
+            merged.append(
                 Shortfall(
                     site=name,
                     device=device,
-                    what=what,
+                    what=kind,
                     mwh=mwh,
                     first=first,
                     last=last,
                     horizon=day.horizon,
                 )
             )
-        yield from found
+        yield from merged
 
 
-def _softened(day: Day, site: Site) -> _Soft:
-    """Let a site miss its wishes and leave load unserved, at prices above all others."""
+def _relax_site(day: Day, site: Site) -> _RelaxedSite:
+    """Add slack variables for a site's demands and load, with penalties above all prices."""
     count, height, width = site.interval_count, site.matrix.shape[0], len(site.linear)
-    wishes = tuple(_wishes(site))
-    added = len(wishes) + count
+    demands = tuple(_find_demands(site))
+    added = len(demands) + count
     highest = max(
         *(float(np.abs(prices).max()) for prices in (day.buy, day.sell)),
-        *(float(np.abs(one.linear).max(initial=0.0)) for one in day.sites),
+        *(float(np.abs(other.linear).max(initial=0.0)) for other in day.sites),
     )
     parts = [(0, 0, site.matrix)]
-    if wishes:
-        entries = ([wish.sign for wish in wishes], ([w.row for w in wishes], range(len(wishes))))
-        shape = (height, len(wishes))
+    if demands:
+        entries = (
+            [demand.sign for demand in demands],
+            ([w.row for w in demands], range(len(demands))),
+        )
+        shape = (height, len(demands))
         parts.append((0, width, sparse.coo_matrix(entries, shape=shape)))
     unserved = sparse.identity(count, format="csr")
-    metered, lower = _rows(site).get(("contract", "net demand")), site.lower.copy()
+    metered, lower = _row_slices(site).get(("contract", "net demand")), site.lower.copy()
     if metered is not None:
-        parts.append((metered.start, width + len(wishes), unserved))
-        # What a meter counts is fixed where only load is behind it; now that may be less.
+        parts.append((metered.start, width + len(demands), unserved))
+        # The metered power was fixed where there is only load; now it may be lower.
         lower[len(site.spans) * count :] = 0.0
-    nothing = sparse.csr_matrix((count, len(wishes)))
+    nothing = sparse.csr_matrix((count, len(demands)))
     reactive = sparse.diags(_reactive_share(site))
     soft = replace(
         site,
@@ -242,28 +258,28 @@ def _softened(day: Day, site: Site) -> _Soft:
         linear=np.concatenate(
             [
                 site.linear,
-                np.full(len(wishes), WISH_PRICE * highest / day.horizon.hours),
-                np.full(count, LOAD_PRICE * highest),
+                np.full(len(demands), DEMAND_PENALTY * highest / day.horizon.hours),
+                np.full(count, LOAD_PENALTY * highest),
             ]
         ),
         lower=np.append(lower, np.zeros(added)),
-        upper=np.concatenate([site.upper, [wish.most for wish in wishes], site.load_p]),
+        upper=np.concatenate([site.upper, [demand.limit for demand in demands], site.load_p]),
         matrix=assembled(parts, (height, width + added)).tocsc(),
         inject_p=sparse.csr_matrix(sparse.hstack([site.inject_p, nothing, unserved])),
         inject_q=sparse.csr_matrix(sparse.hstack([site.inject_q, nothing, reactive])),
         uncontrolled=np.append(site.uncontrolled, np.zeros(added)),
         least=np.append(site.least, np.zeros(added)) if len(site.least) else site.least,
     )
-    return _Soft(site, soft, wishes)
+    return _RelaxedSite(site, soft, demands)
 
 
-def _rows(site: Site) -> dict[tuple[str, str], slice]:
-    """Return where each group of rows stands, by device and what it says."""
-    found, start = {}, 0
-    for device, what, length in site.row_names:
-        found[device, what] = slice(start, start + length)
+def _row_slices(site: Site) -> dict[tuple[str, str], slice]:
+    """Return the position of each group of constraint rows, by device and constraint name."""
+    slices, start = {}, 0
+    for device, constraint, length in site.row_names:
+        slices[device, constraint] = slice(start, start + length)
         start += length
-    return found
+    return slices
 
 
 def _reactive_share(site: Site) -> Floats:
@@ -272,32 +288,32 @@ def _reactive_share(site: Site) -> Floats:
     return np.where(site.load_p > 0.0, site.load_q / active, 0.0)
 
 
-def _wishes(site: Site) -> Iterator[_Wish]:
-    """Find the rows that hold wishes; of a battery's, only the last asks for something."""
+def _find_demands(site: Site) -> Iterator[_Demand]:
+    """Yield the rows that hold demands; a battery has a demand only in its last row."""
     matrix, count = site.matrix.tocsr(), site.interval_count
-    for (device, what), place in _rows(site).items():
-        if what not in _HELPS:
+    for (device, constraint), rows in _row_slices(site).items():
+        if constraint not in _SLACK_SIGNS:
             continue
-        sign = _HELPS[what]
-        if what == "stored heat":
+        sign = _SLACK_SIGNS[constraint]
+        if constraint == "stored heat":
             for interval in range(count):
-                row = place.start + interval
-                yield _Wish(device, "heat", row, sign, np.inf, interval, interval)
-        elif what == "stored energy":
+                row = rows.start + interval
+                yield _Demand(device, "heat", row, sign, np.inf, interval, interval)
+        elif constraint == "stored energy":
             energy = _first_energy(site, device)
             # The energy of a car does not depend on the interval before its arrival.
-            arrivals = [t for t in range(1, count) if not matrix[place.start + t, energy + t - 1]]
+            arrivals = [t for t in range(1, count) if not matrix[rows.start + t, energy + t - 1]]
             for first, end in pairwise([0, *arrivals, count]):
-                wanted = np.flatnonzero(site.lower[energy + first : energy + end])
-                last = first + int(wanted[-1]) if len(wanted) else end - 1
-                most, row = float(site.lower[energy + last]), place.start + last
-                yield _Wish(device, "final energy", row, sign, most, first, last)
+                bounded = np.flatnonzero(site.lower[energy + first : energy + end])
+                last = first + int(bounded[-1]) if len(bounded) else end - 1
+                limit, row = float(site.lower[energy + last]), rows.start + last
+                yield _Demand(device, "final energy", row, sign, limit, first, last)
         else:
-            for row in range(place.start, place.stop):
+            for row in range(rows.start, rows.stop):
                 window = matrix.indices[matrix.indptr[row] : matrix.indptr[row + 1]] % count
                 first, last = (window.min(), window.max()) if len(window) else (0, count - 1)
-                most = float(site.row_lower[row])
-                yield _Wish(device, "energy", row, sign, most, int(first), int(last))
+                limit = float(site.row_lower[row])
+                yield _Demand(device, "energy", row, sign, limit, int(first), int(last))
 
 
 def _first_energy(site: Site, device: str) -> int:

@@ -30,24 +30,24 @@ class Store:
 
 
 def batteries_of(site: Site) -> list[Store]:
-    """Return the batteries of a site that can hold anything."""
+    """Return the batteries of a site that have a capacity."""
     first_rows = accumulate((length for *_, length in site.row_names), initial=0)
     initial = {
         device: float(site.row_lower[row])
-        for (device, what, _), row in zip(site.row_names, first_rows, strict=False)
-        if what == "stored energy"
+        for (device, constraint, _), row in zip(site.row_names, first_rows, strict=False)
+        if constraint == "stored energy"
     }
-    found = []
+    batteries = []
     for span in site.spans:
         if span.kind == "battery" and span.group == "energy":
             capacity = float(site.upper[span.start : span.start + site.interval_count].max())
             if capacity > 0.0:
-                found.append(Store(span.device, capacity, initial[span.device]))
-    return found
+                batteries.append(Store(span.device, capacity, initial[span.device]))
+    return batteries
 
 
 def stored_at_end(devices: "pd.DataFrame") -> dict[str, float]:
-    """Return what each device has stored after the last interval, MWh by device.
+    """Return each device's stored energy after the last interval, in MWh.
 
     ``devices`` is the table of that name of a planned day; without a plan it is empty.
     """
@@ -79,28 +79,32 @@ class DayEnd:
         """Return the end of a day from the tables of its plan."""
         planned = buses.groupby("bus")["net_demand_mw"].max().dropna()
         peaks = {
-            str(own.bus): max(own.peak_reached_mw, round(float(planned.get(own.bus, 0.0)), 9))
-            for own in scenario.contracts
-            if own.peak_price > 0.0
+            str(contract.bus): max(
+                contract.peak_reached_mw, round(float(planned.get(contract.bus, 0.0)), 9)
+            )
+            for contract in scenario.contracts
+            if contract.peak_price > 0.0
         }
         return cls(scenario.name, _month(scenario), stored_at_end(devices), peaks)
 
     def continued_by(self, scenario: Scenario, *, is_energy_kept: bool = False) -> Scenario:
-        """Return the next day, starting from this state, with a warning on what was carried."""
+        """Return the next day, starting from this state, with a warning on the carried values."""
         if not is_energy_kept:
             scenario = begun_after(scenario, self.stored, self.name)
         higher = {
-            str(own.bus): self.peaks[own.bus]
-            for own in scenario.contracts
-            if self.peaks.get(own.bus, 0.0) > own.peak_reached_mw
+            str(contract.bus): self.peaks[contract.bus]
+            for contract in scenario.contracts
+            if self.peaks.get(contract.bus, 0.0) > contract.peak_reached_mw
         }
         if not higher:
             return scenario
         contracts, problem = scenario.contracts, "is that of the files, as a new month begins"
         if _month(scenario) == self.month:
             contracts = tuple(
-                replace(own, peak_reached_mw=higher.get(own.bus, own.peak_reached_mw))
-                for own in contracts
+                replace(
+                    contract, peak_reached_mw=higher.get(contract.bus, contract.peak_reached_mw)
+                )
+                for contract in contracts
             )
             peaks = several(f"{bus} {shown_power(peak)}" for bus, peak in higher.items())
             problem = f"is carried over from {self.name} and not charged again: {peaks}"
@@ -129,11 +133,11 @@ def begun_with(
     Parameters
     ----------
     scenario
-        The day as its files have it.
+        The day as defined in its files.
     stored : MWh by device
-        Devices that it does not name keep their files' value.
+        Devices that are not listed keep the value from their files.
     source, advice
-        Where the energy comes from, as in "the 3 kWh that six-bus ended with", and how to avoid
+        The origin of the energy, as in "the 3 kWh that six-bus ended with", and how to avoid
         using it.
     """
     devices: list[Device] = []
@@ -145,23 +149,25 @@ def begun_with(
             problem = f"is a car: it arrives with the energy of its files, not that {source}"
             remarks.append(Finding(device.name, problem))
         elif device.name in stored and hasattr(device, _INITIAL):
-            own, most = getattr(device, _INITIAL), getattr(device, "energy_max_mwh", 0.0)
-            energy = round(min(max(stored[device.name], 0.0), most), 9)
+            initial, capacity = getattr(device, _INITIAL), getattr(device, "energy_max_mwh", 0.0)
+            energy = round(min(max(stored[device.name], 0.0), capacity), 9)
             chosen = replace(device, **{_INITIAL: energy})  # type: ignore[type-var]
             rules = chain(chosen.findings(scenario.horizon), chosen.unmet(scenario.horizon))
             broken = next(rules, None)
             if broken is not None:
-                problem = f"begins with the {own:g} MWh of its files, not with the {energy:g} MWh "
+                problem = (
+                    f"begins with the {initial:g} MWh of its files, not with the {energy:g} MWh "
+                )
                 problem += f"that {source}: {broken.where} {broken.problem}"
                 remarks.append(Finding(device.name, problem))
                 chosen = device
             else:
-                carried.append((energy, own))
+                carried.append((energy, initial))
         devices.append(chosen)
     if carried:
         now, files = (sum(energies) * 1000.0 for energies in zip(*carried, strict=True))
-        whose = "1 device begins" if len(carried) == 1 else f"{len(carried)} devices begin"
-        problem = f"{whose} with the {now:,.4g} kWh that {source}, not with the "
+        subject = "1 device begins" if len(carried) == 1 else f"{len(carried)} devices begin"
+        problem = f"{subject} with the {now:,.4g} kWh that {source}, not with the "
         problem += f"{files:,.4g} kWh of the files"
         remarks.append(Finding("stored energy", problem, advice))
     return replace(scenario, devices=tuple(devices), remarks=(*scenario.remarks, *remarks))

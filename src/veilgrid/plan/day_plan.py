@@ -63,7 +63,7 @@ class DayPlan:
     replans
         Earlier plans that failed the AC power flow.
     ledger
-        Export of the ledger that recorded the day, settlement and all, for ``veilgrid verify``;
+        Export of the ledger that recorded the day and its settlement, for ``veilgrid verify``;
         empty for schemes without a ledger, and without a plan.
     """
 
@@ -107,7 +107,7 @@ class DayPlan:
 
     @property
     def is_as_wanted(self) -> bool:
-        """Whether the run converged, is certified and passes the AC power flow."""
+        """True if the run converged, is certified and passes the AC power flow."""
         return (
             self.outcome.status is RunStatus.CONVERGED
             and self.certificate is not None
@@ -119,8 +119,8 @@ class DayPlan:
     def tables(self) -> "dict[str, pd.DataFrame]":
         """Return the plan as pandas tables, by the names of the files in a folder of results.
 
-        ``devices`` has what each device does and stores, ``buses`` each site's demand and prices,
-        ``settlement`` who pays what; times are local. Without a plan they have no rows.
+        ``devices`` has power and stored energy, ``buses`` the sites' demand and prices, and
+        ``settlement`` the payments; times are local. Without a plan they have no rows.
         """
         from veilgrid.plan.tables import tables_of
 
@@ -138,12 +138,12 @@ class DayPlan:
         return phase_voltage_table(self.day, self.outcome.setpoints)
 
     def plot(self, picture: str = "dispatch") -> Any:
-        """Draw a picture of the report as a plotly figure.
+        """Return a chart of the report as a plotly figure.
 
         Raises
         ------
         InputError
-            The report has no such picture, or this day gives it nothing to show.
+            The report has no such chart, or this day has no data for it.
         """
         # The one upward import, declared in pyproject.toml. The plots do not import this module.
         from veilgrid.report.plots.plotly_figure import plan_figure
@@ -152,9 +152,9 @@ class DayPlan:
 
 
 def plan_cost(scheme: str, day: Day, outcome: Coordination) -> float:
-    """Return what set-points cost under a scheme, currency.
+    """Return the cost of set-points under a scheme, in the scenario's currency.
 
-    Alone, each site pays for its own exchange at the substation's tariff; nothing is netted.
+    Without joint planning, each site pays for its own exchange at the tariff; nothing is netted.
     """
     if is_joint(scheme):
         return day.cost(outcome.setpoints)

@@ -17,13 +17,13 @@ class Obstacle:
     limit
         ``voltage_min``, ``voltage_max`` or ``rating``.
     bus
-        Where; for a rating, the bus that the branch feeds.
+        The bus; for a rating, the bus that the branch feeds.
     interval
-        When.
+        The index of the interval.
     short_by : pu for voltages, MVA for ratings, > 0
-        In the plan that exceeds all limits together least.
+        The violation in the plan with the smallest total violation.
     limit_pu, reached_pu : per-unit of nominal
-        What a voltage has to keep, its margin included, and what that plan reaches; ``None`` for
+        The voltage limit including its margin, and the voltage of that plan; ``None`` for
         a rating.
     """
 
@@ -55,34 +55,36 @@ def obstacles(day: Day, limits: Limits, outcome: Coordination) -> tuple[Obstacle
     Parameters
     ----------
     day, limits
-        What was to be planned, and within which limits.
+        The day and the limits within which it was planned.
     outcome
-        Of a day without a plan; any other has no obstacles.
+        The result of coordination; only an infeasible one has obstacles.
     """
     worst: dict[tuple[str, str, int], Obstacle] = {}
     for number, interval, amount in outcome.violations:
-        found = _obstacle(day, limits, number, interval, amount)
-        key = (found.limit, found.bus, found.interval)
-        # A rating is a polygon: the side furthest off says how far off it is.
-        if key not in worst or found.short_by > worst[key].short_by:
-            worst[key] = found
-    return tuple(sorted(worst.values(), key=lambda found: (found.unit != "pu", -found.short_by)))
+        obstacle = _obstacle(day, limits, number, interval, amount)
+        key = (obstacle.limit, obstacle.bus, obstacle.interval)
+        # A rating is a polygon, whose most violated side gives the violation.
+        if key not in worst or obstacle.short_by > worst[key].short_by:
+            worst[key] = obstacle
+    return tuple(
+        sorted(worst.values(), key=lambda obstacle: (obstacle.unit != "pu", -obstacle.short_by))
+    )
 
 
 def _obstacle(day: Day, limits: Limits, number: int, interval: int, amount: float) -> Obstacle:
-    what, bus = limits.describe(number)
+    kind, bus = limits.describe(number)
     name = str(day.network.buses[bus].name)
-    if what == "rating":
+    if kind == "rating":
         short_by = amount * day.network.base_mva
-        return Obstacle(limit=what, bus=name, interval=interval, short_by=short_by)
-    sign = 1.0 if what == "voltage_min" else -1.0
-    squared = limits.squared_min if what == "voltage_min" else limits.squared_max
+        return Obstacle(limit=kind, bus=name, interval=interval, short_by=short_by)
+    sign = 1.0 if kind == "voltage_min" else -1.0
+    squared = limits.squared_min if kind == "voltage_min" else limits.squared_max
     edge = float(squared or 0.0) + sign * limits.narrowing(number, interval)
     reached = math.sqrt(max(edge - sign * amount, 0.0))
     nominal = float(day.network.tree.base_pu[bus])
     edge, reached = nominal * math.sqrt(edge), nominal * reached
     return Obstacle(
-        limit=what,
+        limit=kind,
         bus=name,
         interval=interval,
         short_by=abs(edge - reached),

@@ -1,10 +1,10 @@
 """Make the integer decisions of devices between convex coordination runs.
 
-Every scheme coordinates the convex part of a day. Where its plan breaks a device's choice, the
-sites concerned choose one after another: each by a mixed-integer program of its own against what
-the substation really pays and what the network still carries, given what the others do. If the plan
-that results is not near the bound that the first prices prove, the day is coordinated again within
-these choices, from where it stopped.
+Every scheme coordinates the convex relaxation of a day. Where the result violates a device's
+integer constraints, the affected sites decide one after another. Each solves its own mixed-integer
+program against the substation's tariff and the remaining network capacity, with the other sites'
+plans fixed. If the resulting cost is not close to the lower bound from the first prices, the day is
+coordinated again with these decisions fixed, from a warm start.
 """
 
 from collections.abc import Callable, Sequence
@@ -30,55 +30,55 @@ from veilgrid.grid.network import Floats
 from veilgrid.grid.site import Site
 
 EARLIER: Final = 5e-7
-"""Part of the highest price by which an interval later counts as dearer: ties go to the earlier."""
+"""Cost increase per interval, relative to the highest price; it breaks ties towards earlier use."""
 
 DEFERRABLE: Final = ("ev_charger", "flexible_load")
-"""Kinds of devices that choose when to take their energy; on small days batteries do as well."""
+"""Device kinds whose consumption can be shifted; in small problems batteries count as well."""
 
 SWEEP_COUNT_MAX: Final = 4
-"""How often each site chooses, given what the others chose."""
+"""The maximum number of best-response sweeps over the sites."""
 
 RUN_COUNT_MAX: Final = 3
-"""How often a day is coordinated because of choices."""
+"""The maximum number of coordination runs for one day."""
 
 GAIN_MIN: Final = 1e-5
-"""Part of the turnover that another sweep or run has to save."""
+"""The fraction of the turnover that another sweep or run has to save."""
 
 Run = Callable[[Day, object], Coordination]
-"""Coordinates a day from a start."""
+"""Coordinates a day from a warm start."""
 
 
 class _Plan(NamedTuple):
     setpoints: list[Floats]
     cost: float
     is_exceeding: bool
-    """Whether a limit of the network is exceeded."""
+    """True if a network limit is violated."""
 
     @classmethod
     def of(cls, day: Day, limits: Limits, setpoints: list[Floats]) -> "_Plan":
-        """Measure a plan."""
+        """Evaluate the cost and the feasibility of set-points."""
         excess = 0.0 if limits.are_absent else float(limits.excess(day.flows(setpoints)).max())
         return cls(setpoints, day.cost(setpoints), excess > PRIMAL_MAX)
 
     @property
     def rank(self) -> tuple[bool, float]:
-        """Less is better: limits come before costs."""
+        """A sort key under which feasibility comes before cost; lower is better."""
         return self.is_exceeding, self.cost
 
 
 class Choosing(StrEnum):
-    """When sites choose, and knowing what."""
+    """The stage at which sites make their integer decisions, and with what knowledge."""
 
     AFTERWARDS = "afterwards"
-    """After a run, one by one, given what the others do together."""
+    """After a run, one site at a time, given the sum of the other sites' plans."""
     TOGETHER = "together"
-    """The same, by an operator who sees all sites: few sites choose at once."""
+    """After a run, by an operator who sees all sites and solves small problems jointly."""
     BEFORE = "before"
-    """As together, before the run: its plan is final, because others verify it."""
+    """Like ``TOGETHER``, but before the run, whose plan is final because others verify it."""
     BIDDING = "bidding"
-    """Each site by itself, before it bids: nobody else sees what its devices are."""
+    """Independently before bidding, so that nobody else learns a site's devices."""
     ALONE = "alone"
-    """Each site by itself, as nobody plans together."""
+    """Independently, because there is no joint plan."""
 
 
 def coordinated(
@@ -96,46 +96,48 @@ def coordinated(
     run
         Coordinates the convex part.
     day, limits
-        What to plan and within which limits.
+        The day and the network's limits.
     start
-        Of the first run.
+        The warm start of the first run.
     choosing
-        How the scheme lets sites choose.
+        The stage at which the scheme lets sites make their integer decisions.
     alone
-        Set-points of all sites if nobody coordinates: kept where they cost less all the same.
+        The sites' stand-alone set-points, which are used if they cost less than the joint plan.
     """
     if choosing is Choosing.ALONE:
         outcome = run(day, start)
     elif choosing is Choosing.BIDDING:
         outcome = run(as_bid(day), start)
     elif choosing is Choosing.BEFORE:
-        outcome = run(_decided(day, limits, alone), start)
+        outcome = run(_fix_central_decisions(day, limits, alone), start)
     else:
-        is_open = choosing is Choosing.TOGETHER
-        found = _chosen_runs(run, day, limits, start, is_open=is_open)
-        outcome = _no_dearer(day, limits, found, alone)
+        is_central = choosing is Choosing.TOGETHER
+        joint = _alternate_runs_and_decisions(run, day, limits, start, is_central=is_central)
+        outcome = _prefer_cheaper_standalone(day, limits, joint, alone)
     pairs = zip(day.sites, outcome.setpoints, strict=False)
     return replace(outcome, setpoints=[tidied(site, x) for site, x in pairs])
 
 
 def as_bid(day: Day) -> Day:
-    """Return the day after each site has made its choices by itself."""
+    """Return the day after each site has made its integer decisions independently."""
     return replace(day, sites=tuple(with_own_choices(day, site) for site in day.sites))
 
 
-def _decided(day: Day, limits: Limits, alone: Sequence[Floats]) -> Day:
-    """Make bounds of what the sites choose in a plan of one operator."""
+def _fix_central_decisions(day: Day, limits: Limits, alone: Sequence[Floats]) -> Day:
+    """Return the day with the integer decisions of a central plan fixed as bounds."""
     if not any(chooses(site) for site in day.sites):
         return day
-    found = _chosen_runs(lambda own, _: central(own, limits), day, limits, None, is_open=True)
-    found = _no_dearer(day, limits, found, alone)
-    return bounded_day(day, found.setpoints, found.price_p) if found.setpoints else day
+    outcome = _alternate_runs_and_decisions(
+        lambda bounded, _: central(bounded, limits), day, limits, None, is_central=True
+    )
+    outcome = _prefer_cheaper_standalone(day, limits, outcome, alone)
+    return bounded_day(day, outcome.setpoints, outcome.price_p) if outcome.setpoints else day
 
 
-def _no_dearer(
+def _prefer_cheaper_standalone(
     day: Day, limits: Limits, outcome: Coordination, alone: Sequence[Floats]
 ) -> Coordination:
-    """Keep what sites would do alone where that costs less together and exceeds no limit."""
+    """Use the stand-alone set-points if they are cheaper in total and violate no limit."""
     if not _is_usable(outcome):
         return outcome
     before, other = (_Plan.of(day, limits, list(x)) for x in (outcome.setpoints, alone))
@@ -144,65 +146,69 @@ def _no_dearer(
     return replace(outcome, setpoints=other.setpoints) if is_better else outcome
 
 
-def _chosen_runs(
-    run: Run, day: Day, limits: Limits, start: object, *, is_open: bool
+def _alternate_runs_and_decisions(
+    run: Run, day: Day, limits: Limits, start: object, *, is_central: bool
 ) -> Coordination:
-    """Run, let sites choose, and run again within their choices as long as that saves something."""
+    """Alternate coordination runs and integer decisions for as long as the cost falls."""
     outcome = run(day, start)
     if not _is_usable(outcome):
         return outcome
-    best = _chosen(day, limits, outcome.setpoints, is_open=is_open)
+    best = _decide_all(day, limits, outcome.setpoints, is_central=is_central)
     if best is None:
         return outcome
-    kept = replace(outcome, setpoints=best.setpoints)
+    result = replace(outcome, setpoints=best.setpoints)
     for _ in range(RUN_COUNT_MAX - 1):
-        found = certify(day, limits, kept.setpoints, kept.price_p, kept.price_q).certificate
-        if found.is_accepted:
-            kept = replace(kept, status=RunStatus.CONVERGED)
-        if found.is_accepted and found.gap <= GAIN_MIN:
+        certificate = certify(
+            day, limits, result.setpoints, result.price_p, result.price_q
+        ).certificate
+        if certificate.is_accepted:
+            result = replace(result, status=RunStatus.CONVERGED)
+        if certificate.is_accepted and certificate.gap <= GAIN_MIN:
             break
-        outcome = run(bounded_day(day, kept.setpoints, kept.price_p), outcome.warm)
+        outcome = run(bounded_day(day, result.setpoints, result.price_p), outcome.warm)
         if not _is_usable(outcome):
             break
-        other = _chosen(day, limits, outcome.setpoints, is_open=is_open)
+        other = _decide_all(day, limits, outcome.setpoints, is_central=is_central)
         other = other or _Plan.of(day, limits, outcome.setpoints)
         if other.rank >= best.rank:
             break
-        gain, history = best.cost - other.cost, kept.history + outcome.history
-        kept = replace(
+        gain, history = best.cost - other.cost, result.history + outcome.history
+        result = replace(
             outcome,
             setpoints=other.setpoints,
             history=history,
-            message_count=kept.message_count + outcome.message_count,
-            byte_count=kept.byte_count + outcome.byte_count,
+            message_count=result.message_count + outcome.message_count,
+            byte_count=result.byte_count + outcome.byte_count,
         )
         is_enough = not best.is_exceeding and gain <= GAIN_MIN * turnover(day, best.cost)
         best = other
         if is_enough:
             break
-    return kept
+    return result
 
 
 def _is_usable(outcome: Coordination) -> bool:
-    """Whether there is a plan; one at the iteration limit may still prove good."""
+    """Return whether there is a plan; one at the iteration limit may still be certified."""
     is_ended = outcome.status in (RunStatus.CONVERGED, RunStatus.ITERATION_LIMIT)
     return is_ended and bool(outcome.setpoints)
 
 
-def _chosen(day: Day, limits: Limits, setpoints: list[Floats], *, is_open: bool) -> _Plan | None:
-    """Let the sites that have to choose do so; ``None`` if there is none."""
+def _decide_all(
+    day: Day, limits: Limits, setpoints: list[Floats], *, is_central: bool
+) -> _Plan | None:
+    """Let all sites make their open integer decisions; return ``None`` if there are none."""
     is_small = sum(len(day.sites[i].linear) for i in day.flexible) <= SMALL
     kinds = (*DEFERRABLE, "battery") if is_small else DEFERRABLE
-    members = [i for i, x in enumerate(setpoints) if _has_to_choose(day.sites[i], x, kinds)]
+    members = [i for i, x in enumerate(setpoints) if _has_open_decisions(day.sites[i], x, kinds)]
     if not members:
         return None
-    groups = [list(day.flexible)] if is_open and is_small else [[i] for i in members]
+    groups = [list(day.flexible)] if is_central and is_small else [[i] for i in members]
     plan = _Plan(list(setpoints), np.inf, is_exceeding=True)
     for _ in range(SWEEP_COUNT_MAX):
         before, moved = plan, list(plan.setpoints)
         demands = np.array(day.demands(moved))
         for group in groups:
-            _choose(day, limits, moved, demands, group)
+            _decide_group(day, limits, moved, demands, group)
         plan = _Plan.of(day, limits, moved)
         is_enough = before.cost - plan.cost <= GAIN_MIN * turnover(day, plan.cost)
         if len(groups) == 1 or (is_enough and not plan.is_exceeding):
@@ -210,33 +216,33 @@ def _chosen(day: Day, limits: Limits, setpoints: list[Floats], *, is_open: bool)
     return plan
 
 
-def _has_to_choose(site: Site, x: Floats, kinds: Sequence[str]) -> bool:
+def _has_open_decisions(site: Site, x: Floats, kinds: Sequence[str]) -> bool:
     is_deferrable = any(span.kind in kinds for span in site.spans)
     return is_deferrable or bool(site.least.any()) or is_broken(site, x)
 
 
-def _choose(
+def _decide_group(
     day: Day, limits: Limits, plan: list[Floats], demands: Floats, group: list[int]
 ) -> None:
-    """Replace what some sites do by what costs least, given what the others do.
+    """Replace the set-points of some sites by their best response to the others' plans.
 
-    ``demands`` are those of the plan, (active or reactive, bus, interval), and follow it.
+    ``demands`` (active or reactive, bus, interval) belongs to the plan and is updated with it.
     """
     highest = float(np.max(np.maximum(np.abs(day.buy), np.abs(day.sell))))
-    sites = [_early(day.sites[i], highest) for i in group]
+    sites = [_favour_early_use(day.sites[i], highest) for i in group]
     program = Central(replace(day, sites=tuple(sites)), limits, stack(sites), [], (group, demands))
-    found = program.mixed()
-    if not len(found.x):
-        # The others leave no room for any choice: they make it when the day is coordinated again.
-        found = replace(program, rows=[]).mixed(is_limited=False)
-    if not len(found.x):
+    solution = program.mixed()
+    if not len(solution.x):
+        # The other sites leave no capacity; they adapt when the day is coordinated again.
+        solution = replace(program, rows=[]).mixed(is_limited=False)
+    if not len(solution.x):
         return
-    for i, site, x in zip(group, sites, unstack(sites, found.x), strict=True):
+    for i, site, x in zip(group, sites, unstack(sites, solution.x), strict=True):
         plan[i] = np.clip(x, site.lower, site.upper)
         demands[:, i] = site.demand_p(plan[i]), site.demand_q(plan[i])
 
 
-def _early(site: Site, highest: float) -> Site:
-    """Make consumption a trifle dearer from interval to interval."""
+def _favour_early_use(site: Site, highest: float) -> Site:
+    """Make consumption slightly more expensive from interval to interval."""
     rising = EARLIER * highest * np.arange(site.interval_count)
     return replace(site, linear=site.linear - site.inject_p.minimum(0.0).T @ rising)

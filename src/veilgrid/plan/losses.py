@@ -1,7 +1,7 @@
 """Network losses: their energy, their cost at the tariff, and their allocation to sites.
 
-Plans are made without losses, and neither the cost of a plan nor any payment holds them. The
-substation draws them in addition, so whoever has its contract pays them.
+Plans are lossless, so neither the cost of a plan nor any payment includes losses. The
+substation imports them in addition, and the holder of the grid connection contract pays for them.
 """
 
 from dataclasses import dataclass, field
@@ -15,18 +15,18 @@ from veilgrid.grid.network import Floats
 
 @dataclass(frozen=True, kw_only=True)
 class Losses:
-    """Losses of a plan by AC power flow, beside its cost.
+    """The losses of a plan according to the AC power flow.
 
     Attributes
     ----------
     mwh
-        Over the horizon.
+        The energy lost over the horizon.
     cost : currency
-        What they add to the substation's exchange at its tariff.
+        The additional cost of the substation's exchange at its tariff.
     power_mw : (interval,)
-        What the substation draws beyond the plan's exchange; 0 where no power flow exists.
+        The import beyond the planned exchange; 0 where the power flow has no solution.
     site_mwh : (bus,)
-        Which site's current causes how much; negative where it relieves the network more than it
+        The losses caused by each site; negative where it relieves the network more than it
         loads it. The sum is ``mwh``.
     missing : number of intervals without a power flow
     """
@@ -39,27 +39,27 @@ class Losses:
 
 
 def losses(day: Day, setpoints: list[Floats]) -> Losses:
-    """Compute the losses of a plan, one (variable,) array of set-points a site.
+    """Compute the losses of a plan, given one (variable,) array of set-points per site.
 
-    A branch loses ``r |J|^2``, and J is the sum of what the buses behind it draw: bus i causes
+    A branch loses ``r |J|^2``, and J is the sum of the downstream buses' currents: bus i causes
     ``r Re(I_i conj(J))`` of it [branch current decomposition].
     """
     tree, base, hours = day.network.tree, day.network.base_mva, day.horizon.hours
     demand_p, demand_q = day.demands(setpoints)
     state = ac_flow(tree, demand_p, demand_q)
-    good = state.is_converged
-    lost = np.where(good, state.losses, 0.0)
+    is_converged = state.is_converged
+    lost = np.where(is_converged, state.losses, 0.0)
     exchange = demand_p.sum(axis=0)
-    current = np.where(good, state.current, 0.0)
-    drawn = current.copy()
+    current = np.where(is_converged, state.current, 0.0)
+    bus_current = current.copy()
     fed = tree.order[1:]
-    np.subtract.at(drawn, tree.parent[fed], current[fed])
-    faced = tree.path @ (tree.resistance_pu[:, np.newaxis] * np.conj(current))
-    caused = np.real(drawn * faced).sum(axis=1)
+    np.subtract.at(bus_current, tree.parent[fed], current[fed])
+    voltage_drop = tree.path @ (tree.resistance_pu[:, np.newaxis] * np.conj(current))
+    caused = np.real(bus_current * voltage_drop).sum(axis=1)
     return Losses(
         mwh=float(lost.sum()) * base * hours,
         cost=day.exchange_cost(exchange + lost) - day.exchange_cost(exchange),
         power_mw=lost * base,
         site_mwh=caused * base * hours,
-        missing=int(np.count_nonzero(~good)),
+        missing=int(np.count_nonzero(~is_converged)),
     )

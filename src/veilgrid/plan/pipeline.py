@@ -45,13 +45,13 @@ def plan_day(
     Parameters
     ----------
     day
-        A scenario, or what its ``day()`` returned.
+        A scenario, or the result of its ``day()``.
     scheme
         A key of :data:`veilgrid.plan.schemes.SCHEMES`.
     start
         ``outcome.warm`` of the previous day under the same scheme, or None.
     progress
-        Called once an iteration.
+        Called after each iteration.
     randomness
         The source of keys, masks and shares; by default the operating system's.
     coordination
@@ -71,7 +71,7 @@ def plan_day(
     Raises
     ------
     InputError
-        There is no such scheme or variant, or a site cannot keep its own rules.
+        There is no such scheme or variant, or a site cannot meet its own constraints.
 
     Returns
     -------
@@ -95,7 +95,7 @@ def plan_day(
         limits=limits,
         is_alone_in_network=is_alone_in_network and (in_network is not None or not chosen.is_joint),
     )
-    solve = partial(drive or chosen, **_options(chosen, randomness, life, in_network))
+    solve = partial(drive or chosen, **_solver_options(chosen, randomness, life, in_network))
     plan = plan_until_sound(
         chosen,
         lambda *problem: solve(*problem, progress),
@@ -104,11 +104,11 @@ def plan_day(
     )
     if not plan.outcome.setpoints:
         return plan
-    return _recorded(_certified_and_settled(chosen, plan, settlement))
+    return _record_settlement(_certify_and_settle(chosen, plan, settlement))
 
 
 def _standalone(day: Day) -> Coordination:
-    """Return each site's plan at the tariff; raise InputError if one cannot keep its rules."""
+    """Return each site's plan at the tariff; raise InputError if a site is infeasible."""
     outcome = alone(day)
     if outcome.status is RunStatus.INFEASIBLE:
         raise InputError(site_findings(list(day.sites), day.network.base_mva))
@@ -123,7 +123,7 @@ def _standalone_in_network(scheme: Scheme, day: Day, limits: Limits) -> Coordina
     return outcome if outcome.status is RunStatus.CONVERGED else None
 
 
-def _options(
+def _solver_options(
     scheme: Scheme,
     randomness: Randomness | None,
     life: "Incarnation | None",
@@ -139,7 +139,7 @@ def _options(
     return options
 
 
-def _certified_and_settled(scheme: Scheme, plan: DayPlan, rule: Rule) -> DayPlan:
+def _certify_and_settle(scheme: Scheme, plan: DayPlan, rule: Rule) -> DayPlan:
     """Add the optimality certificate and the settlement."""
     day, outcome = plan.day, plan.outcome
     if not scheme.is_joint:
@@ -158,7 +158,7 @@ def _certified_and_settled(scheme: Scheme, plan: DayPlan, rule: Rule) -> DayPlan
     return replace(plan, outcome=outcome, certificate=certificate, settlement=settlement)
 
 
-def _recorded(plan: DayPlan) -> DayPlan:
+def _record_settlement(plan: DayPlan) -> DayPlan:
     """Write the settlement to the scheme's ledger, if it has one, and export the ledger."""
     chain = cast("InMemoryLedger | MaskedDay | None", plan.outcome.record)
     if plan.settlement is None or chain is None:

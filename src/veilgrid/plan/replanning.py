@@ -30,7 +30,7 @@ from veilgrid.plan.schemes import Scheme, Solver
 from veilgrid.qp.mixed_integer import solve_mixed
 
 REPLAN_COUNT_MAX = 6
-"""How often limits are tightened before a plan that fails the AC power flow is given up."""
+"""The maximum number of times that limits are tightened after a failed AC power flow."""
 
 BALANCED_ONLY = (
     "The committee checked only the balanced power flow. The phases were checked afterwards, from "
@@ -44,9 +44,9 @@ class Attempt(NamedTuple):
     Attributes
     ----------
     day
-        With the sites' operating envelopes, if phases needed any.
+        The day, with the sites' operating envelopes if per-phase limits require them.
     alone
-        The set-points of each site by itself on that day.
+        The sites' stand-alone set-points on that day.
     start
         The warm start.
     phase_limits
@@ -92,7 +92,7 @@ def plan_until_sound(scheme: Scheme, solve: Solver, blank: DayPlan, attempt: Att
         can_replan = scheme.is_replanned and outcome.status is RunStatus.CONVERGED
         if check.passed or not can_replan or len(replans) == REPLAN_COUNT_MAX:
             return plan
-        tighter = _tightened(blank.day, attempt, plan, phases, is_balanced_sound=balanced.passed)
+        tighter = _tighten(blank.day, attempt, plan, phases, is_balanced_sound=balanced.passed)
         if tighter is None:
             return plan
         replans.append(
@@ -107,7 +107,7 @@ def plan_until_sound(scheme: Scheme, solve: Solver, blank: DayPlan, attempt: Att
         attempt = tighter
 
 
-def _tightened(
+def _tighten(
     original: Day,
     attempt: Attempt,
     plan: DayPlan,
@@ -124,16 +124,16 @@ def _tightened(
     exceeded = set() if phases is None else set(exceeded_limits(network, phases))
     if phases is None or not exceeded:
         return narrower
-    kept = attempt.phase_limits | exceeded
+    phase_limits = attempt.phase_limits | exceeded
     if not original.flexible:
         return narrower
-    rows = [linear_limit(original, setpoints, phases, limit) for limit in sorted(kept)]
+    rows = [linear_limit(original, setpoints, phases, limit) for limit in sorted(phase_limits)]
     for is_joint in (False, True):
         around = _joint_plan(original, rows) if is_joint else setpoints
         bounded = with_envelopes(original, around, rows) if around else None
         fallback = None if bounded is None else _feasible_alone(bounded)
         if bounded is not None and fallback is not None:
-            return Attempt(bounded, attempt.limits, fallback, None, kept)
+            return Attempt(bounded, attempt.limits, fallback, None, phase_limits)
     return narrower
 
 
@@ -148,11 +148,11 @@ def _joint_plan(day: Day, limits: Sequence[LinearLimit]) -> list[Floats]:
     exchange = sparse.csr_matrix((count, 2 * count))
     rows = [
         sparse.hstack(
-            [*(own.effects.get(bus, blank) for bus, blank in enumerate(blanks)), exchange]
+            [*(limit.effects.get(bus, blank) for bus, blank in enumerate(blanks)), exchange]
         )
-        for own in limits
+        for limit in limits
     ]
-    bounds = np.concatenate([own.bound for own in limits])
+    bounds = np.concatenate([limit.bound for limit in limits])
     program = replace(
         program,
         matrix=sparse.vstack([program.matrix, *rows], format="csc"),
@@ -164,7 +164,7 @@ def _joint_plan(day: Day, limits: Sequence[LinearLimit]) -> list[Floats]:
 
 
 def _feasible_alone(day: Day) -> list[Floats] | None:
-    """Return each site's own plan; ``None`` if a site cannot keep its rules."""
+    """Return each site's own plan; ``None`` if a site cannot meet its constraints."""
     try:
         outcome = alone(day)
     except InputError:
@@ -179,14 +179,14 @@ def _rejected_by_scheme(network: Network, refused: RefusedPlan) -> Replan:
     for kind, limits in (("low", low), ("high", high), ("over", None)):
         for bus, interval, missed in sorted(refused.places[kind], key=lambda entry: -abs(entry[2])):
             if limits is None:
-                here = f"branch {names[network.tree.parent[bus]]}->{names[bus]}"
+                location = f"branch {names[network.tree.parent[bus]]}->{names[bus]}"
                 problem = "loaded beyond its rating by AC power flow"
             else:
-                what = "min" if kind == "low" else "max"
-                here = f"bus {names[bus]}"
-                problem = f"beyond voltage_{what}_pu {limits[bus]:g} by AC power flow"
+                side = "min" if kind == "low" else "max"
+                location = f"bus {names[bus]}"
+                problem = f"beyond voltage_{side}_pu {limits[bus]:g} by AC power flow"
             problem += f"; losses move its square by {abs(missed):.4f}"
-            worst.setdefault((kind, bus), Finding(f"{here}, interval {interval}", problem))
+            worst.setdefault((kind, bus), Finding(f"{location}, interval {interval}", problem))
     return Replan(
         margin_pu=margin_pu(network, refused.limits),
         rating_share=rating_share(network, refused.limits),

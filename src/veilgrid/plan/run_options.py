@@ -12,7 +12,7 @@ from veilgrid.scenario.scenario import Scenario
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RunOptions:
-    """How days are planned, whether they follow each other or belong to separate feeders.
+    """The planning options, both for consecutive days and for separate feeders.
 
     Attributes
     ----------

@@ -1,4 +1,4 @@
-"""One record for each scheme: how it coordinates a day, and who sees what.
+"""One record for each scheme: its solver, its properties and the data that it exposes.
 
 Each solver imports its protocol when it is called, so that a run loads only the scheme it uses.
 """
@@ -32,7 +32,7 @@ Solver = Callable[..., Coordination]
 
 
 class Variant(NamedTuple):
-    """Another way to coordinate a scheme, with what it exposes."""
+    """Another way to coordinate a scheme, with the data that it exposes."""
 
     solve: Solver
     exposed: str
@@ -102,7 +102,7 @@ class Scheme:
 
     @property
     def is_replanned(self) -> bool:
-        """Whether the pipeline plans again after a plan fails the AC power flow."""
+        """True if the pipeline plans again after a plan fails the AC power flow."""
         return self.is_joint and not self.uses_mpc
 
     def __call__(self, *arguments: Any, **options: Any) -> Coordination:
@@ -222,8 +222,8 @@ def _masked(
 ) -> Coordination:
     from veilgrid.masked.scheme import plan_masked
 
-    draw = randomness or SystemRandomness()
-    return plan_masked(day, limits, draw, start=start, progress=progress).coordination
+    source = randomness or SystemRandomness()
+    return plan_masked(day, limits, source, start=start, progress=progress).coordination
 
 
 def _masked_neighbour(
@@ -237,9 +237,9 @@ def _masked_neighbour(
     from veilgrid.masked.in_memory import MaskedSettings
     from veilgrid.masked.scheme import plan_masked
 
-    draw = randomness or SystemRandomness()
+    source = randomness or SystemRandomness()
     settings = MaskedSettings(exchange=NeighbourSettings())
-    return plan_masked(day, limits, draw, settings, start, progress).coordination
+    return plan_masked(day, limits, source, settings, start, progress).coordination
 
 
 def _masked_published(
@@ -251,8 +251,8 @@ def _masked_published(
 ) -> Coordination:
     from veilgrid.masked.variants.masked_consensus import PUBLISHED, plan_masked_published
 
-    draw = randomness or SystemRandomness()
-    return plan_masked_published(day, limits, draw, PUBLISHED, progress=progress).coordination
+    source = randomness or SystemRandomness()
+    return plan_masked_published(day, limits, source, PUBLISHED, progress=progress).coordination
 
 
 def _neighbour_published(
@@ -275,11 +275,11 @@ def _sealed(
 ) -> Coordination:
     from veilgrid.sealed.scheme import plan_sealed
 
-    draw = randomness or SystemRandomness()
+    source = randomness or SystemRandomness()
     return plan_sealed(
         day,
         limits,
-        randomness=draw,
+        randomness=source,
         progress=progress,
         is_recorded=True,
         start=start,

@@ -1,12 +1,12 @@
-"""Who pays whom: prices times quantities, in integer micro-units, with the checks [model 6].
+"""Settlement at nodal prices, in integer micro-units of currency, with its checks [model 6].
 
 At marginal prices site i pays ``price_p . d + price_q . q``. The substation's bus receives what all
 others pay and buys the exchange with the grid above; what is left over is the congestion rent.
 Payments of all sites therefore sum to zero, and costs of all sites to the cost of the plan.
 
-Where limits bind, marginal prices leave some sites worse off than alone though all together save.
-Make-whole payments mend that [:func:`make_whole`]; they are part of the settlement unless marginal
-prices alone are asked for.
+Where limits bind, marginal prices can leave some sites worse off than alone although the community
+saves. Make-whole payments (:func:`make_whole`) correct that. They are part of the settlement unless
+the rule ``marginal`` is requested.
 """
 
 from collections.abc import Mapping, Sequence
@@ -22,24 +22,24 @@ MICRO = 1_000_000
 
 Rule = Literal["make-whole", "marginal"]
 RULES: Final[tuple[Rule, ...]] = ("make-whole", "marginal")
-"""How a plan can be settled; the first is what is done unless another is asked for."""
+"""The settlement rules; the first is the default."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Account:
-    """One site's line, integer micro-units of currency.
+    """The account of one site, in integer micro-units of currency.
 
     Attributes
     ----------
     payment
-        To the community; negative = receives.
+        The payment to the community; negative if the site receives money.
     cost
-        Own devices plus payment; at the substation also the exchange with the grid above.
+        Device costs plus payment; at the substation also the exchange with the upstream grid.
     cost_alone
-        What the site would bear alone, on its own contract.
+        The site's stand-alone cost on its own contract.
     made_whole
-        Part of the payment that marginal prices do not ask: negative = the site receives it so that
-        it does not lose, positive = its share in what others receive.
+        The difference from the payment at marginal prices: negative if the site receives a
+        make-whole payment, positive if it contributes to those of others.
     """
 
     site: str
@@ -50,7 +50,7 @@ class Account:
 
     @property
     def is_rational(self) -> bool:
-        """Whether the site is not worse off than alone, to 1e-4 of its cost alone or 0.01."""
+        """True if the site is no worse off than alone, within 1e-4 of that cost or 0.01."""
         return self.cost <= self.cost_alone + max(abs(self.cost_alone) // 10_000, MICRO // 100)
 
 
@@ -61,7 +61,7 @@ class Settlement:
     Attributes
     ----------
     rent
-        What the substation collects at marginal prices beyond its exchange: congestion rent. Sites
+        The congestion rent: the substation's income at marginal prices beyond its exchange. Sites
         are made whole from it first; the substation keeps the rest.
     rent_expected
         The same from shadow prices and bounds of the binding rows, independent of the payments.
@@ -78,7 +78,7 @@ class Settlement:
 
     @property
     def is_rational(self) -> bool:
-        """Whether no site is worse off than alone."""
+        """True if no site is worse off than alone."""
         return all(account.is_rational for account in self.accounts)
 
 
@@ -101,11 +101,11 @@ def settle(
     Parameters
     ----------
     day
-        The data.
-    setpoints, setpoints_alone : one (variable,) array a site
-        The plan, and what each site would do alone.
+        The day that was planned.
+    setpoints, setpoints_alone : one (variable,) array per site
+        The joint plan and the stand-alone plans.
     price_p, price_q : (bus, interval), currency per per-unit and interval
-        Nodal prices that the network can have.
+        Nodal prices that are consistent with the network.
     rent_expected : currency
         Shadow prices times bounds of the binding rows.
     rule
@@ -126,20 +126,20 @@ def settle_told(
     payments: Mapping[int, float],
     rent_expected: float,
 ) -> Settlement:
-    """Settle a plan by what each site was told that it pays, made whole or not.
+    """Settle a plan with the payments that the scheme has already sent to the sites.
 
     Parameters
     ----------
     day, setpoints, setpoints_alone, price_p, price_q, rent_expected
-        As of :func:`settle`.
+        As for :func:`settle`.
     payments : by bus, currency
-        Of every site.
+        The final payment of every site, including any make-whole payment.
     """
     demand_p, demand_q = day.demands(setpoints)
     paid = (price_p * demand_p + price_q * demand_q).sum(axis=1)
     exchange = day.exchange_cost(demand_p.sum(axis=0))
-    told = [micro(payments[bus]) for bus in range(len(day.sites))]
-    return _accounts(day, setpoints, setpoints_alone, paid, exchange, rent_expected, told)
+    final = [micro(payments[bus]) for bus in range(len(day.sites))]
+    return _accounts(day, setpoints, setpoints_alone, paid, exchange, rent_expected, final)
 
 
 def settle_alone(day: Day, setpoints: list[Floats]) -> Settlement:
@@ -152,7 +152,7 @@ def settle_alone(day: Day, setpoints: list[Floats]) -> Settlement:
 def deviation_payment(
     day: Day, planned: Floats, metered: Floats, payment: float | None, penalty: float = 0.0
 ) -> int:
-    """Return what a site pays on top of its planned payment, in micro-units.
+    """Return a site's imbalance payment in addition to its planned payment, in micro-units.
 
     Deviations have one price in both directions, midway between the tariff's prices, so those of
     different sites cancel. A site whose meter shows less than half of the planned energy is also
@@ -178,11 +178,11 @@ def deviation_payment(
 
 
 def make_whole(gains: Sequence[int], rent: int) -> list[int]:
-    """Return what each site pays more (> 0) or less, so that none loses while all together gain.
+    """Return each site's additional payment such that none loses if the community gains.
 
     Losses are covered by the rent first, then by the sites that gain, in proportion to their gains.
     If both are not enough, nobody gains, and losses are covered in proportion. The result does not
-    depend on the order of sites, and what rounding leaves, less than a micro-unit a site, goes to
+    depend on the order of sites, and the rounding remainder, under a micro-unit per site, goes to
     the rent. Only sums, comparisons and proportions are used, so that it can be computed on shares.
 
     Parameters
@@ -190,16 +190,16 @@ def make_whole(gains: Sequence[int], rent: int) -> list[int]:
     gains : micro-units
         Cost alone minus cost at marginal prices, of each site.
     rent : micro-units
-        What binding limits collect; where it is negative, those who gain cover it too.
+        The congestion rent; if it is negative, the sites that gain cover it too.
     """
     won, lost = [max(gain, 0) for gain in gains], [max(-gain, 0) for gain in gains]
     all_won, all_lost = sum(won), sum(lost)
-    asked = min(max(all_lost - rent, 0), all_won)
-    given = [-(-asked * one // all_won) if one else 0 for one in won]
-    covered = min(rent + sum(given), all_lost)
+    required = min(max(all_lost - rent, 0), all_won)
+    contributions = [-(-required * amount // all_won) if amount else 0 for amount in won]
+    covered = min(rent + sum(contributions), all_lost)
     return [
-        share - (covered * one // all_lost if one else 0)
-        for share, one in zip(given, lost, strict=True)
+        share - (covered * amount // all_lost if amount else 0)
+        for share, amount in zip(contributions, lost, strict=True)
     ]
 
 
@@ -212,35 +212,35 @@ def _accounts(
     rent_expected: float,
     rule: Rule | list[int],
 ) -> Settlement:
-    """Write the accounts of marginal payments (bus,) and of what the substation pays for exchange.
+    """Build the accounts from the marginal payments (bus,) and the cost of the exchange.
 
-    ``rule`` says what else is paid, or what each site pays in the end, micro-units.
+    ``rule`` is a settlement rule, or the final payment of each site in micro-units.
     """
     demand_alone, _ = day.demands(setpoints_alone)
-    own = [micro(site.cost(x)) for site, x in zip(day.sites, setpoints, strict=True)]
-    without = [
+    own_costs = [micro(site.cost(x)) for site, x in zip(day.sites, setpoints, strict=True)]
+    costs_alone = [
         micro(site.cost(x) + day.exchange_cost(demand))
         for site, x, demand in zip(day.sites, setpoints_alone, demand_alone, strict=True)
     ]
     payments = [micro(amount) for amount in paid]
     rent = sum(payments) - micro(exchange)
-    moved = [0] * len(payments)
+    adjustments = [0] * len(payments)
     if rule == "make-whole":
-        gains = [w - o - p for w, o, p in zip(without, own, payments, strict=True)]
-        moved = make_whole(gains, rent)
+        gains = [w - o - p for w, o, p in zip(costs_alone, own_costs, payments, strict=True)]
+        adjustments = make_whole(gains, rent)
     elif rule != "marginal":
-        moved = [told - payment for told, payment in zip(rule, payments, strict=True)]
-    payments = [payment + more for payment, more in zip(payments, moved, strict=True)]
+        adjustments = [final - payment for final, payment in zip(rule, payments, strict=True)]
+    payments = [payment + more for payment, more in zip(payments, adjustments, strict=True)]
     substation = day.network.tree.root
     payments[substation] -= sum(payments)
-    own[substation] += micro(exchange)
+    own_costs[substation] += micro(exchange)
     accounts = tuple(
         Account(
             site=str(site.name),
             payment=payments[index],
-            cost=own[index] + payments[index],
-            cost_alone=without[index],
-            made_whole=moved[index],
+            cost=own_costs[index] + payments[index],
+            cost_alone=costs_alone[index],
+            made_whole=adjustments[index],
         )
         for index, site in enumerate(day.sites)
     )

@@ -67,7 +67,7 @@ NULLABLE = (
     "primal_residual",
     "dual_residual",
 )
-"""Columns of type Float64: empty (``pd.NA``) where nothing is known, never NaN."""
+"""Columns of type Float64: an unknown value is ``pd.NA``, never NaN."""
 
 RENEWABLE = ("pv", "wind")
 """Kinds of devices that could feed in more than planned."""
@@ -78,25 +78,25 @@ TEXTS = ("bus", "from_bus", "to_bus", "device", "kind", "site")
 
 @dataclass(frozen=True, kw_only=True, eq=False)
 class Tables:
-    """The six tables of a run; an empty table means that there is nothing to say.
+    """The six tables of a run; a table without data is empty.
 
     Attributes
     ----------
-    buses : one row a bus and interval
+    buses : one row per bus and interval
         ``start`` is local time with its offset, here and below. ``net_demand_mw`` = load minus
         injections; ``voltage_pu`` is AC, of the plan, ``voltage_uncontrolled_pu`` AC without
         coordination; ``price`` is currency/MWh, ``price_reactive`` currency/Mvarh.
-    branches : one row a branch and interval
+    branches : one row per branch and interval
         Planned flows, positive away from the substation; ``loading`` is apparent power as a share
         of the rating, by AC power flow where there is one, empty without a rating.
-    devices : one row a device and interval
+    devices : one row per device and interval
         ``p_mw`` and ``q_mvar`` are injections; ``energy_mwh`` is stored at the end of the
         interval; ``available_mw`` is what pv and wind could feed in.
-    substation : one row an interval
+    substation : one row per interval
         ``exchange_mw`` is planned import, negative for export; ``buy`` and ``sell`` are the
         tariff, currency/MWh.
-    iterations : one row an iteration
-    settlement : one row a site
+    iterations : one row per iteration
+    settlement : one row per site
         ``cost`` is all that the site bears, payment included; ``saving`` = ``cost_alone - cost``.
     """
 
@@ -108,7 +108,7 @@ class Tables:
     settlement: pd.DataFrame = field(repr=False)
 
     def named(self) -> dict[str, pd.DataFrame]:
-        """All tables by name."""
+        """Return all tables by name."""
         return {entry.name: getattr(self, entry.name) for entry in fields(self)}
 
 
@@ -118,10 +118,10 @@ def tables_of(day: Day, outcome: Coordination, accounts: Iterable[Account] = ())
     Parameters
     ----------
     day, outcome
-        What was planned and came out. Without set-points (an infeasible or aborted day) only
+        The day and its result. Without set-points (an infeasible or aborted day) only
         ``iterations`` and ``settlement`` have rows.
     accounts
-        Of the day's settlement.
+        The accounts of the day's settlement.
     """
     if not outcome.setpoints:
         empty = {name: _empty(name) for name in ("buses", "branches", "devices", "substation")}
@@ -150,19 +150,19 @@ def phase_voltage_table(day: Day, setpoints: list[Floats]) -> pd.DataFrame:
 
 
 def pays_more(settlement: pd.DataFrame) -> "pd.Series[bool]":
-    """Tell which sites are worse off than alone, to 1e-4 of their cost alone or 0.01."""
+    """Return which sites are worse off than alone, by over 1e-4 of that cost or 0.01."""
     tolerance = (settlement["cost_alone"].abs() * 1e-4).clip(lower=0.01)
     return settlement["saving"] < -tolerance
 
 
 def bare_substation(day: Day) -> str | None:
-    """Name the substation if neither load nor devices stand there: it only passes money on."""
+    """Return the substation's name if it has no load or devices and only passes money on."""
     site = day.sites[day.network.tree.root]
     return None if np.abs(site.load_p).max() > 0.0 or site.spans else str(site.name)
 
 
 def starts_of(horizon: Horizon) -> pd.DatetimeIndex:
-    """When each interval starts, local time with the offset that holds then."""
+    """Return the start of each interval in local time, with the UTC offset at that time."""
     return pd.DatetimeIndex(horizon.local_times()).as_unit("ns")
 
 
@@ -185,7 +185,7 @@ def _empty(name: str) -> pd.DataFrame:
 
 
 def _voltages(state: AcState) -> Floats:
-    """Magnitudes; NaN, which ``_frame`` turns into NA, in intervals without a power flow."""
+    """Return voltage magnitudes; NaN in intervals where the power flow has no solution."""
     return np.where(state.is_converged, state.magnitude, np.nan)
 
 
@@ -251,18 +251,18 @@ def _devices(day: Day, setpoints: list[Floats]) -> pd.DataFrame:
         spans: dict[str, list[Span]] = {}
         for span in site.spans:
             spans.setdefault(span.device, []).append(span)
-        for name, own in spans.items():
-            columns = slice(own[0].start, own[-1].start + intervals)
-            group = {span.group: slice(span.start, span.start + intervals) for span in own}
-            could = site.upper[group["p"]] if own[0].kind in RENEWABLE else unknown
+        for name, device_spans in spans.items():
+            columns = slice(device_spans[0].start, device_spans[-1].start + intervals)
+            group = {span.group: slice(span.start, span.start + intervals) for span in device_spans}
+            available = site.upper[group["p"]] if device_spans[0].kind in RENEWABLE else unknown
             parts["device"].append(np.full(intervals, name, dtype=object))
-            parts["kind"].append(np.full(intervals, own[0].kind, dtype=object))
+            parts["kind"].append(np.full(intervals, device_spans[0].kind, dtype=object))
             parts["bus"].append(np.full(intervals, site.name, dtype=object))
             parts["interval"].append(np.arange(intervals))
             parts["p_mw"].append(np.asarray(site.inject_p[:, columns] @ x[columns]) * base)
             parts["q_mvar"].append(np.asarray(site.inject_q[:, columns] @ x[columns]) * base)
             parts["energy_mwh"].append(x[group["energy"]] * base if "energy" in group else unknown)
-            parts["available_mw"].append(_as_written(could, base))
+            parts["available_mw"].append(_as_written(available, base))
     if not parts["device"]:
         return _empty("devices")
     interval = np.concatenate(parts["interval"])

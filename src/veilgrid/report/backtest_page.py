@@ -21,7 +21,7 @@ from veilgrid.tables.cells import escape_formula
 SUMMARY: Final = "backtest.json"
 OWN_FILES: Final = (SUMMARY, REPORT, "devices.csv", "meters.csv", "intervals.csv", "members.csv")
 FORECAST_DAYS: Final = 7
-"""The chart of the forecast shows so many days at the end of the period."""
+"""The number of days at the end of the period that the forecast chart shows."""
 
 
 def check_folder(path: Path) -> None:
@@ -64,7 +64,7 @@ def headline(result: Backtest) -> str:
 
 
 def facts(result: Backtest) -> list[Fact]:
-    """Return the main figures, for the report and the terminal."""
+    """Return the key results, for the report and the terminal."""
     forecast, network = result.forecast.summary(), result.violations
     gains = sum(site.saving > 0.0 for site in result.sites)
     items = [
@@ -222,7 +222,9 @@ def _network(result: Backtest) -> list[Picture]:
         pictures.append(_picture("loading", "Highest loading of each day", caption, data, **more))
     is_fed = network.tree.parent >= 0
     limits = [
-        level(float(np.median(own[is_fed]))) for own in network.voltage_limits_pu if own is not None
+        level(float(np.median(series[is_fed])))
+        for series in network.voltage_limits_pu
+        if series is not None
     ]
     if limits:
         data = [

@@ -50,7 +50,7 @@ def _records(table: pd.DataFrame) -> list[dict[str, Any]]:
 
 
 def _savings(planned: pd.DataFrame) -> list[dict[str, Any]]:
-    """Return one entry a feeder, the one that saves most first."""
+    """Return one entry per feeder, the largest saving first."""
     totals = planned.groupby(["feeder", "currency"], as_index=False).agg(
         days=("day", "size"),
         cost=("cost", "sum"),
@@ -62,14 +62,14 @@ def _savings(planned: pd.DataFrame) -> list[dict[str, Any]]:
 
 def _limits(planned: pd.DataFrame) -> list[dict[str, Any]]:
     """Return which limits bind, the one that binds on most days first."""
-    each = planned[["feeder", "day", "limits"]].explode("limits").dropna()
-    totals = each.groupby(["feeder", "limits"], as_index=False).agg(days=("day", "size"))
+    by_limit = planned[["feeder", "day", "limits"]].explode("limits").dropna()
+    totals = by_limit.groupby(["feeder", "limits"], as_index=False).agg(days=("day", "size"))
     ordered = totals.sort_values("days", ascending=False, kind="stable")
     return _records(ordered.rename(columns={"limits": "limit"}))
 
 
 def render_feeders(name: str, summary: Mapping[str, Any]) -> str:
-    """Render what :func:`summary_of_feeders` returned as a page."""
+    """Render the result of :func:`summary_of_feeders` as a page."""
     currency = summary["currency"] or ""
     title = "No day has a plan"
     if summary["days_planned"]:

@@ -14,13 +14,13 @@ def file_names(names: Iterable[str], blank: str) -> list[str]:
 
     ``blank`` replaces a name that has no usable characters.
     """
-    taken: set[str] = set()
+    used: set[str] = set()
     safe_names = []
     for name in names:
         plain = re.sub(r"[^\w .+-]", "-", name)[:LENGTH_MAX].strip(". ") or blank
         plain = f"{plain}-" if RESERVED.fullmatch(plain) else plain
         counts = (f"-{count}" if count > 1 else "" for count in itertools.count(1))
-        chosen = next(plain + count for count in counts if (plain + count).lower() not in taken)
-        taken.add(chosen.lower())
+        chosen = next(plain + count for count in counts if (plain + count).lower() not in used)
+        used.add(chosen.lower())
         safe_names.append(chosen)
     return safe_names

@@ -10,7 +10,8 @@ import numpy as np
 
 from veilgrid.plan.schemes import SCHEMES, is_joint
 from veilgrid.plan.tables import Tables
-from veilgrid.report import text as words
+from veilgrid.report import check_text
+from veilgrid.report import text as run_text
 from veilgrid.report.plots import charts
 from veilgrid.report.plots.feeder_layout import common_limits, feeder, voltage_band
 from veilgrid.report.plots.style import Picture, View, axis, fixed, layout, names_axis, plain, safe
@@ -47,19 +48,22 @@ def render(summary: Mapping[str, Any], scenario: Scenario, tables: Tables) -> st
     summary
         The JSON object of ``veilgrid run --json``.
     scenario, tables
-        What was planned, and the results.
+        The planned scenario and its result tables.
     """
-    drawn = run_pictures(View.of(scenario.day(), tables, str(summary.get("scheme"))))
+    pictures = run_pictures(View.of(scenario.day(), tables, str(summary.get("scheme"))))
     texts = run_words(summary, scenario, tables)
-    return _page("report.html.j2", drawn, title=texts["title"], view=texts)
+    return _page("report.html.j2", pictures, title=texts["title"], view=texts)
 
 
 def run_words(summary: Mapping[str, Any], scenario: Scenario, tables: Tables) -> dict[str, Any]:
     """Return the texts and tables of a run that the report and the dashboard show."""
     scheme, currency, horizon = str(summary.get("scheme")), scenario.currency, scenario.horizon
-    period = words.period(horizon)
-    checks = (words.certificate(summary), words.ac_check(summary, *common_limits(scenario.network)))
-    has_plan = words.number(summary.get("cost")) is not None
+    period = run_text.period(horizon)
+    checks = (
+        check_text.certificate(summary),
+        check_text.ac_check(summary, *common_limits(scenario.network)),
+    )
+    has_plan = run_text.number(summary.get("cost")) is not None
     settlement = tables.settlement.sort_values("saving", ascending=False, kind="stable")
     return {
         "title": f"{scenario.name}: {scheme}",
@@ -68,18 +72,18 @@ def run_words(summary: Mapping[str, Any], scenario: Scenario, tables: Tables) ->
             f"{horizon.interval_minutes} min · {len(scenario.network.buses)} buses, "
             f"{len(scenario.devices)} devices"
         ),
-        "headline": words.headline(summary, currency, period),
+        "headline": run_text.headline(summary, currency, period),
         "scheme": scheme,
         "scheme_words": _scheme_text(summary, "description"),
         "description": scenario.description.rstrip("."),
         "currency": currency,
-        "facts": words.facts(summary, currency, period),
+        "facts": run_text.facts(summary, currency, period),
         "verdicts": [check for check in checks if check is not None and has_plan],
-        "obstacles": words.obstacles(summary, horizon),
+        "obstacles": check_text.obstacles(summary, horizon),
         "is_without_plan": not has_plan,
-        "remarks": words.remarks(summary),
+        "remarks": run_text.remarks(summary),
         "exposed": _scheme_text(summary, "exposure_details"),
-        "checks": words.settlement_checks(summary, tables.settlement, currency)
+        "checks": check_text.settlement_checks(summary, tables.settlement, currency)
         if len(settlement)
         else [],
         "settlement": [
@@ -106,9 +110,9 @@ def render_compare(comparison: Mapping[str, Any]) -> str:
         scenario_name=scenario,
         rows=rows,
         currency=currency,
-        size=words.size,
+        size=run_text.size,
         left_out=[str(name) for name in comparison.get("left_out") or []],
-        remarks=words.remarks(comparison),
+        remarks=run_text.remarks(comparison),
     )
 
 
@@ -118,14 +122,14 @@ def compare_rows(comparison: Mapping[str, Any]) -> list[dict[str, Any]]:
         {
             "scheme": str(run.get("scheme")),
             "how": _scheme_text(run, "description"),
-            "status": words.STATUSES.get(str(run.get("status")), str(run.get("status"))),
-            "cost": words.number(run.get("cost")),
-            "saving": words.number(run.get("saving_percent")),
-            "gap": words.number(run.get("gap_percent")),
-            "iterations": words.number(run.get("iterations")),
-            "seconds": words.number(run.get("seconds")),
-            "bytes": words.number(run.get("bytes")),
-            "ac": words.part(run, "ac_check").get("passed"),
+            "status": run_text.STATUSES.get(str(run.get("status")), str(run.get("status"))),
+            "cost": run_text.number(run.get("cost")),
+            "saving": run_text.number(run.get("saving_percent")),
+            "gap": run_text.number(run.get("gap_percent")),
+            "iterations": run_text.number(run.get("iterations")),
+            "seconds": run_text.number(run.get("seconds")),
+            "bytes": run_text.number(run.get("bytes")),
+            "ac": run_text.part(run, "ac_check").get("passed"),
             "seen_by": _scheme_text(run, "seen_by") or "not stated",
             "exposed": _exposed(run),
             "attacks": [dict(attack) for attack in run.get("attacks") or []],

@@ -1,6 +1,6 @@
 """Results of many feeders as Parquet data sets, which pandas, DuckDB and Dask read directly.
 
-days.parquet/<feeder>.parquet       one row a day: what it costs and saves, which limits bind
+days.parquet/<feeder>.parquet       one row per day: cost, saving and binding limits
 <table>.parquet/<feeder>.parquet    the tables of all plans: buses, branches, devices, ...
 
 Each table begins with the columns ``feeder`` and ``day``. A feeder's ``days`` file is written last
@@ -69,13 +69,13 @@ class DataSet:
         self, folder: Path, feeders: Sequence[str], tables: Sequence[str], *, is_resumed: bool
     ) -> None:
         self.folder, self._tables = folder, tuple(tables)
-        # Readers of data sets pass over names that begin with an underscore.
+        # Readers of data sets skip names that begin with an underscore.
         plain = [f"feeder{name}" if name.startswith("_") else name for name in feeders]
         self._files = dict(zip(feeders, file_names(plain, "feeder"), strict=True))
-        own = {SUMMARY, PAGE, *(f"{name}.parquet" for name in (DAYS, *tables))}
+        own_names = {SUMMARY, PAGE, *(f"{name}.parquet" for name in (DAYS, *tables))}
         try:
             contents = sorted(entry.name for entry in folder.iterdir()) if folder.is_dir() else []
-            foreign = [name for name in contents if name not in own]
+            foreign = [name for name in contents if name not in own_names]
             if foreign or (folder.exists() and not folder.is_dir()):
                 problem = f"holds {foreign[0]}, which is not ours" if foreign else "is a file"
                 raise InputError([Finding(str(folder), problem, "name another folder with --out")])
@@ -88,7 +88,7 @@ class DataSet:
             raise _not_writable(folder, error) from error
 
     def has(self, feeder: str, digest: str) -> bool:
-        """Whether the same task of this feeder was finished before."""
+        """Return whether the same task of this feeder was finished before."""
         path = self._path(DAYS, feeder)
         try:
             known = (pq.read_schema(path).metadata or {}) if path.is_file() else {}
@@ -110,7 +110,7 @@ class DataSet:
         SetupError
             The folder cannot be written.
         """
-        own = pa.Table.from_pylist([dict(row) for row in days], SCHEMA)
+        days_table = pa.Table.from_pylist([dict(row) for row in days], SCHEMA)
         try:
             self._path(DAYS, feeder).unlink(missing_ok=True)
             for name in self._tables:
@@ -118,12 +118,12 @@ class DataSet:
                 if len(tables[name]):
                     arrow_table = pa.Table.from_pandas(tables[name], preserve_index=False)
                     _write(arrow_table.replace_schema_metadata(None), self._path(name, feeder))
-            _write(own.replace_schema_metadata({_DIGEST: digest}), self._path(DAYS, feeder))
+            _write(days_table.replace_schema_metadata({_DIGEST: digest}), self._path(DAYS, feeder))
         except OSError as error:
             raise _not_writable(self.folder, error) from error
 
     def days(self) -> pd.DataFrame:
-        """Return all days of all feeders that are there."""
+        """Return all days of all feeders that have been written."""
         files = sorted((self.folder / f"{DAYS}.parquet").glob("*.parquet"))
         parts = [pq.read_table(file, schema=SCHEMA) for file in files]
         whole = pa.concat_tables(parts) if parts else SCHEMA.empty_table()

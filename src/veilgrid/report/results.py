@@ -1,14 +1,14 @@
 """The results folder of a run, which is written atomically and read back exactly.
 
 run.json             the JSON object that ``veilgrid run --json`` prints
-folder.json          format, version and digests of what is read back
+folder.json          format, version and digests of the files that are read back
 scenario/            the scenario folder that was planned
 <table>.parquet      the six tables of :class:`veilgrid.plan.tables.Tables`
-<table>.csv          those of a few rows: substation, iterations, settlement
-devices.csv          what each device does and stores, in kW and kWh
-sites/<site>.csv     the same for each site, one row an interval
-report.html          the report for people
-ledger.json          what its ledger recorded, under a scheme with one
+<table>.csv          the small tables: substation, iterations, settlement
+devices.csv          each device's power and stored energy, in kW and kWh
+sites/<site>.csv     the same for each site, one row per interval
+report.html          the HTML report
+ledger.json          the ledger export, if the scheme has a ledger
 """
 
 import errno
@@ -52,7 +52,7 @@ OWN_FILES = (
     *(f"{name}.parquet" for name in COLUMNS),
     *(f"{name}.csv" for name in CSV_TABLES),
 )
-ANOTHER = "name another one"
+CHOOSE_ANOTHER = "name another one"
 RUN_AGAIN = "write the run again with `veilgrid run --out`"
 
 
@@ -140,7 +140,7 @@ def write_page(target: Path, text: str) -> None:
 
 
 def read_run(path: Path) -> RunRecord:
-    """Read back what :func:`write_run` wrote.
+    """Read a folder that :func:`write_run` wrote.
 
     Raises
     ------
@@ -170,7 +170,7 @@ def read_run(path: Path) -> RunRecord:
     scenario = Scenario.read(path / SCENARIO, best_effort=True)  # It was planned already.
     starts = starts_of(scenario.horizon)
     for name, table in tables.items():
-        # Parquet keeps no change of clocks, and devices of version 0.1 have no times.
+        # Parquet loses changes of the UTC offset, and devices of version 0.1 have no times.
         if START in COLUMNS[name] and (len(table) or START not in table):
             table[START] = starts.take(table["interval"].to_numpy())
         tables[name] = table[list(COLUMNS[name])]
@@ -218,7 +218,7 @@ def _check_target(path: Path) -> None:
     if not path.exists():
         return
     if not path.is_dir():
-        raise InputError([Finding(str(path), "is a file, a folder is needed", ANOTHER)])
+        raise InputError([Finding(str(path), "is a file, a folder is needed", CHOOSE_ANOTHER)])
     entries = sorted(entry.name for entry in path.iterdir())
     if not entries:
         return
@@ -275,7 +275,7 @@ def _write_csv(file: Path, table: pd.DataFrame) -> None:
 
 
 def _digests(folder: Path) -> dict[str, str]:
-    """SHA-256 of every file that is read back, by its path in the folder."""
+    """Return the SHA-256 of every file that is read back, by its path in the folder."""
     files = [folder / SUMMARY, *(folder / f"{name}.parquet" for name in COLUMNS)]
     files += sorted((folder / SCENARIO).iterdir())
     return {file.relative_to(folder).as_posix(): _digest(file) for file in files}

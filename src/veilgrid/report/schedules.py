@@ -33,14 +33,14 @@ def device_schedule(tables: Tables) -> pd.DataFrame:
 
 
 def site_schedules(tables: Tables, currency: str) -> Iterator[tuple[str, Any]]:
-    """Yield each site that has a load or a device with its schedule, one row an interval.
+    """Yield each site that has a load or a device with its schedule, one row per interval.
 
-    A device has a column of its power and, if it stores energy, one of what it holds at the end
-    of the interval. ``price`` is what one more unit of energy costs at the site.
+    A device has a column of its power and, if it stores energy, one of its stored energy at the end
+    of the interval. ``price`` is the locational marginal price at the site.
     """
-    own = dict(list(tables.devices.groupby("device", sort=False)))
+    site_devices = dict(list(tables.devices.groupby("device", sort=False)))
     devices_at: dict[str, list[str]] = {}
-    for name, rows in own.items():
+    for name, rows in site_devices.items():
         devices_at.setdefault(str(rows["bus"].iloc[0]), []).append(str(name))
     price = f"price_{currency.lower()}_per_kwh" if currency else "price_per_kwh"
     for bus, rows in tables.buses.groupby("bus", sort=False):
@@ -58,9 +58,9 @@ def site_schedules(tables: Tables, currency: str) -> Iterator[tuple[str, Any]]:
             title = name
             while f"{title}_kw" in columns or (title != name and title in names):
                 title += "_device"  # A device may be called load or net_demand.
-            columns[f"{title}_kw"] = _in_kilo(own[name]["p_mw"]).to_numpy()
-            if own[name]["energy_mwh"].notna().all():
-                stored = _in_kilo(own[name]["energy_mwh"]).to_numpy()
+            columns[f"{title}_kw"] = _in_kilo(site_devices[name]["p_mw"]).to_numpy()
+            if site_devices[name]["energy_mwh"].notna().all():
+                stored = _in_kilo(site_devices[name]["energy_mwh"]).to_numpy()
                 columns[f"{title}_stored_kwh"] = stored
         yield str(bus), pd.DataFrame(columns)
 

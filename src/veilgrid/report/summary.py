@@ -163,18 +163,18 @@ def _settlement(plan: DayPlan) -> Summary:
     }
 
 
-def obstacle_summary(found: Obstacle) -> Summary:
+def obstacle_summary(obstacle: Obstacle) -> Summary:
     """Return one entry of ``infeasible`` in ``run --json`` and ``attack --json``."""
-    known = {
-        "limit": found.limit,
-        "bus": found.bus,
-        "interval": found.interval,
-        "short_by": found.short_by,
-        "unit": found.unit,
+    fields = {
+        "limit": obstacle.limit,
+        "bus": obstacle.bus,
+        "interval": obstacle.interval,
+        "short_by": obstacle.short_by,
+        "unit": obstacle.unit,
     }
-    if found.limit_pu is None:
-        return known
-    return {**known, "limit_pu": found.limit_pu, "reached_pu": found.reached_pu}
+    if obstacle.limit_pu is None:
+        return fields
+    return {**fields, "limit_pu": obstacle.limit_pu, "reached_pu": obstacle.reached_pu}
 
 
 def record_of(plan: DayPlan, scenario: Scenario, summary: Summary) -> RunRecord:

@@ -1,17 +1,13 @@
-"""Plain-language descriptions of a run: its outcome, savings, checks and data exposure."""
+"""Plain-language descriptions of a run: its outcome, cost and savings."""
 
 import math
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any
 
-import pandas as pd
-
 from veilgrid.grid.horizon import Horizon
 from veilgrid.plan import schemes
 from veilgrid.plan.schemes import is_joint
-from veilgrid.plan.tables import pays_more
-from veilgrid.report.time_format import clock
 
 SCHEMES = {name: scheme.description for name, scheme in schemes.SCHEMES.items()}
 SEEN_BY = {name: scheme.seen_by for name, scheme in schemes.SCHEMES.items()}
@@ -25,39 +21,14 @@ STATUSES = {
 }
 
 
-SETTLEMENT_LINES = {
-    "substation": "Exchange with the grid above",
-    "rent": "Congestion rent: what binding limits collect",
-    "congestion_rent": "Congestion rent: what binding limits collect",
-    "rent_expected": "Congestion rent, recomputed from the binding limits",
-    "rounding": "Left over by rounding",
-}
-"""Lines of a settlement besides the sites."""
-
-
-HELP = {
-    "voltage_min": "move load to other hours, feed in nearby, or relax voltage_min_pu",
-    "voltage_max": "move load or charging to these hours, or relax voltage_max_pu",
-    "rating": "move load or feed-in to other hours, or relax the rating in branches.csv",
-}
-"""Advice for each kind of limit that cannot be met."""
-
-BEST_EFFORT = "veilgrid run --best-effort plans as much as is possible and says what is missing"
-
 EXACT_FORECASTS = "the saving assumes exact forecasts"
 
-PLACES_MAX = 6
-"""The maximum number of buses and branches that are named; the rest are only counted."""
 
 HALF_A_CENT = 0.005
 LOST_MIN_MWH = 5e-5
 """Losses below this are reported as zero."""
 NETTED_SHARE_MIN = 0.05
 """No percentage is given if the net cost is below this fraction of the sites' gross amounts."""
-
-CHOICE_GAP_MIN = 1e-6
-GAP_NOISE = 1e-5
-"""A cost below the bound by less than this share is rounding."""
 
 
 @dataclass(frozen=True)
@@ -78,7 +49,7 @@ def number(value: object) -> float | None:
 
 
 def money(value: float | None, currency: str) -> str:
-    """Write an amount with two decimals."""
+    """Format an amount of money with two decimals."""
     return "unknown" if value is None else f"{value + 0.0:,.2f} {currency}"
 
 
@@ -106,7 +77,7 @@ def _costs_alone(summary: Mapping[str, Any]) -> list[float]:
 
 
 def against_alone(summary: Mapping[str, Any], currency: str) -> str:
-    """Say how the cost compares with everybody planning alone; empty if it is not compared."""
+    """Compare the cost with the stand-alone baseline; empty if there is no comparison."""
     cost, costs_alone = number(summary.get("cost")), _costs_alone(summary)
     if cost is None or not costs_alone or not is_joint(summary.get("scheme")):
         return ""
@@ -115,10 +86,10 @@ def against_alone(summary: Mapping[str, Any], currency: str) -> str:
         return "as much as if everybody plans alone"
     percent = saving_percent(cost, costs_alone)
     share = "" if percent is None else f" ({abs(percent):,.2f}\u00a0%)"
-    word = "better" if cost < 0.0 else "less"
+    comparison = "better" if cost < 0.0 else "less"
     if saved < 0.0:
-        word = "worse" if cost < 0.0 else "more"
-    return f"{money(abs(saved), currency)}{share} {word} than if everybody plans alone"
+        comparison = "worse" if cost < 0.0 else "more"
+    return f"{money(abs(saved), currency)}{share} {comparison} than if everybody plans alone"
 
 
 def period(horizon: Horizon) -> str:
@@ -146,14 +117,14 @@ def facts(summary: Mapping[str, Any], currency: str, period: str = "day") -> lis
         Fact(
             label=f"{'Cost' if cost is None or cost >= 0.0 else 'Income'} of the {period}",
             value=money(abs(cost), currency) if cost is not None else "no plan",
-            detail="devices and exchange with the grid above" if cost is not None else "",
+            detail="devices and exchange with the upstream grid" if cost is not None else "",
             verdict="" if cost is not None else "bad",
         )
     ]
     if part(summary, "opened").get("fallback"):
         detail = "no common plan was found within the iteration limit"
         header.append(Fact(label="Schedules", value="fallback", detail=detail, verdict="bad"))
-    compared = (_saved(summary, currency), _gains(summary, currency), _losses(summary, currency))
+    compared = (_saving(summary, currency), _gains(summary, currency), _losses(summary, currency))
     header += [fact for fact in compared if fact is not None]
     seconds = number(summary.get("seconds"))
     if seconds is not None:
@@ -170,7 +141,7 @@ def facts(summary: Mapping[str, Any], currency: str, period: str = "day") -> lis
     return header
 
 
-def _saved(summary: Mapping[str, Any], currency: str) -> Fact | None:
+def _saving(summary: Mapping[str, Any], currency: str) -> Fact | None:
     """Describe the community's saving from coordination."""
     cost, costs_alone = number(summary.get("cost")), _costs_alone(summary)
     if cost is None or not costs_alone or not is_joint(summary.get("scheme")):
@@ -178,23 +149,23 @@ def _saved(summary: Mapping[str, Any], currency: str) -> Fact | None:
     alone = math.fsum(costs_alone)
     percent = saving_percent(cost, costs_alone)
     share = "" if percent is None else f" ({percent:,.2f}\u00a0%)"
-    word = "costs" if alone >= 0.0 else "earns"
+    verb = "costs" if alone >= 0.0 else "earns"
     return Fact(
         label="Saved by planning together",
         value=money(alone - cost, currency) + share
         if abs(alone - cost) >= HALF_A_CENT
         else "nothing",
-        detail=f"if everybody plans alone, {_alone(summary)}, it {word} "
+        detail=f"if everybody plans alone, {_describe_baseline(summary)}, it {verb} "
         f"{money(abs(alone), currency)}; {EXACT_FORECASTS}",
         verdict="good" if alone - cost > -HALF_A_CENT else "bad",
     )
 
 
-def _alone(summary: Mapping[str, Any]) -> str:
+def _describe_baseline(summary: Mapping[str, Any]) -> str:
     """Describe the stand-alone baseline."""
     if part(summary, "settlement").get("alone") == "network":
         return "within the limits of the network"
-    return "at the tariff and whatever the network carries"
+    return "at the tariff and ignoring the network's limits"
 
 
 def _gains(summary: Mapping[str, Any], currency: str) -> Fact | None:
@@ -225,7 +196,7 @@ def _gains(summary: Mapping[str, Any], currency: str) -> Fact | None:
 
 
 def site_facts(summary: Mapping[str, Any], site: str, currency: str) -> list[Fact]:
-    """Say what the plan costs one site and what it gains by it."""
+    """List one site's payment and saving."""
     accounts = part(summary, "settlement").get("sites") or []
     account = next((entry for entry in accounts if str(entry["site"]) == site), None)
     if account is None:
@@ -256,8 +227,8 @@ def _losses(summary: Mapping[str, Any], currency: str) -> Fact | None:
     return Fact(
         label="Lost in lines and transformers",
         value=f"{1000.0 * lost:,.2f} kWh" if lost < 1.0 else f"{lost:,.2f} MWh",
-        detail=f"{money(cost, currency)}, not in the cost: who has the contract at the substation "
-        "pays it",
+        detail=f"{money(cost, currency)}, not included in the cost; the holder of the grid "
+        "connection contract pays for losses",
     )
 
 
@@ -283,7 +254,7 @@ def _traffic(summary: Mapping[str, Any]) -> str:
 
 
 def size(amount: float) -> str:
-    """Write a number of bytes."""
+    """Format a number of bytes."""
     for unit in ("bytes", "kB", "MB"):
         if amount < 1000.0:
             return f"{amount:,.0f} {unit}" if unit == "bytes" else f"{amount:,.1f} {unit}"
@@ -291,148 +262,6 @@ def size(amount: float) -> str:
     return f"{amount:,.1f} GB"
 
 
-def certificate(summary: Mapping[str, Any]) -> Fact | None:
-    """Say what the certificate proves."""
-    entry = part(summary, "certificate")
-    if not entry:
-        return None
-    primal, gap = number(entry.get("primal")), number(entry.get("gap"))
-    phrases = []
-    if gap is not None:
-        share = f"{max(100.0 * abs(gap), 1e-4):.2g}\u00a0%"
-        side = f"within {share} of" if gap > -GAP_NOISE else f"{share} below"
-        phrases.append(f"the cost is {side} a bound that no feasible plan can undercut")
-    choices = number(entry.get("gap_of_choices")) or 0.0
-    if choices > CHOICE_GAP_MIN:
-        phrases.append(
-            f"{100.0 * choices:.2g}\u00a0% of it by devices that are on or off, charge or discharge"
-        )
-    if primal is not None:
-        phrases.append(f"limits and devices are kept within {max(primal, 1e-9):.0e} pu")
-    is_accepted = entry.get("accepted") is True
-    return Fact(
-        label="Certificate",
-        value="accepted" if is_accepted else "not accepted",
-        detail=", ".join(phrases),
-        verdict="good" if is_accepted else "bad",
-    )
-
-
-def ac_check(summary: Mapping[str, Any], low: float | None, high: float | None) -> Fact | None:
-    """Describe whether the plan passed the AC power flow."""
-    entry = part(summary, "ac_check")
-    if not entry:
-        return None
-    least, most = number(entry.get("vm_min_pu")), number(entry.get("vm_max_pu"))
-    heaviest = number(entry.get("loading_max"))
-    phrases = []
-    if least is not None and most is not None:
-        limits = [f"{side:g}" if side is not None else "none" for side in (low, high)]
-        bounds = f" (limits {limits[0]} to {limits[1]})" if (low, high) != (None, None) else ""
-        phrases.append(f"voltages {least:.4f} to {most:.4f} pu{bounds}")
-    if heaviest is not None and heaviest > 0.0:
-        phrases.append(f"highest branch loading {100.0 * heaviest:.1f}\u00a0%")
-    if entry.get("power_flow"):
-        phrases.append(f"{entry['power_flow']} power flow")
-    passed = entry.get("passed") is True
-    if not passed:
-        phrases.append("the plan must not be released as it stands")
-    return Fact(
-        label="AC power flow",
-        value="passed" if passed else "not passed",
-        detail=". ".join(filter(None, (", ".join(phrases), entry.get("note")))),
-        verdict="good" if passed else "bad",
-    )
-
-
-def settlement_checks(
-    summary: Mapping[str, Any], settlement: pd.DataFrame, currency: str
-) -> list[Fact]:
-    """List the checks without which no settlement is shown."""
-    entry = part(summary, "settlement")
-    total = number(entry.get("sum"))
-    checks = []
-    if total is not None:
-        is_zero = abs(total) < 0.005
-        checks.append(
-            Fact(
-                label="Payments sum to zero",
-                value="yes" if is_zero else f"no, {money(total, currency)} remain",
-                detail="what sites pay is what others and the substation receive",
-                verdict="good" if is_zero else "bad",
-            )
-        )
-    if "individually_rational" in entry:
-        holds = entry["individually_rational"] is True
-        worse = int(pays_more(settlement).sum())
-        checks.append(
-            Fact(
-                label="No site is worse off than alone",
-                value="yes" if holds else f"no, {worse} pay more",
-                detail="" if holds else "alone, nobody keeps the limits of the network",
-                verdict="good" if holds else "bad",
-            )
-        )
-    if is_joint(summary.get("scheme")):
-        checks.append(_made_whole(entry, currency))
-    for key, value in entry.items():
-        amount = number(value)
-        if amount is not None and key != "sum":
-            label = SETTLEMENT_LINES.get(key, key.replace("_", " ").capitalize())
-            checks.append(Fact(label=label, value=money(amount, currency)))
-    return checks
-
-
-def _made_whole(settlement: Mapping[str, Any], currency: str) -> Fact:
-    """Say what is paid beyond marginal prices, and what a false bid is worth under this rule."""
-    moved = [-float(site.get("made_whole") or 0.0) for site in settlement.get("sites") or []]
-    received = [amount for amount in moved if amount >= HALF_A_CENT]
-    label = "Paid to sites that would lose"
-    if not received:
-        detail = "prices are marginal: a false bid can pay only for a site that moves its price"
-        return Fact(label, "nothing", detail)
-    count = "1 site" if len(received) == 1 else f"{len(received)} sites"
-    detail = (
-        "from the congestion rent, then from the others' gains. They get this without a false "
-        "bid, which therefore adds less; but it can still pay for a site that moves its price, "
-        "or that seems better off alone than it is"
-    )
-    return Fact(label, f"{money(math.fsum(received), currency)} to {count}", detail)
-
-
 def remarks(summary: Mapping[str, Any]) -> list[str]:
     """List the warnings about the input; runs of earlier versions have none."""
     return [str(remark) for remark in summary.get("remarks") or []]
-
-
-def obstacles(summary: Mapping[str, Any], horizon: Horizon) -> list[str]:
-    """Say why there is no plan and what to do about it, or what the plan lacks or exceeds."""
-    lines = [str(lack["text"]) for lack in summary.get("lacking") or []]
-    lines += [str(finding) for finding in part(summary, "ac_check").get("findings") or []]
-    return [*why_infeasible(summary.get("infeasible") or [], horizon), *lines]
-
-
-def why_infeasible(entries: Sequence[Mapping[str, Any]], horizon: Horizon) -> list[str]:
-    """Explain limits that no plan can keep together, each place once, then what to do.
-
-    ``entries`` are those of ``infeasible`` in ``run --json``, worst first.
-    """
-    places: dict[tuple[str, str], list[Mapping[str, Any]]] = {}
-    for entry in entries:
-        places.setdefault((str(entry["limit"]), str(entry["bus"])), []).append(entry)
-    lines = []
-    for (limit, bus), violations in list(places.items())[:PLACES_MAX]:
-        worst, when = violations[0], clock(horizon, int(violations[0]["interval"]))
-        if worst.get("limit_pu") is None:
-            text = f"the branch to bus {bus} is loaded {worst['short_by']:.4f} MVA above its rating"
-        else:
-            side = "lower" if limit == "voltage_min" else "upper"
-            text = f"bus {bus} reaches {worst['reached_pu']:.4f} pu at best, its {side} limit is "
-            text += f"{worst['limit_pu']:.4f} pu"
-        more = f"; too much in {len(violations)} intervals" if len(violations) > 1 else ""
-        lines.append(f"{when} (interval {worst['interval']}): {text}{more}")
-    if len(places) > PLACES_MAX:
-        lines.append(f"and {len(places) - PLACES_MAX} more places")
-    kinds = dict.fromkeys(limit for limit, _ in places)
-    lines += [f"What helps: {HELP[kind]}" for kind in kinds if kind in HELP]
-    return [*lines, BEST_EFFORT] if lines else []

@@ -210,8 +210,8 @@ class RoundPlan:
     @property
     def trim(self) -> float:
         """Fraction of the weight trimmed at each end."""
-        usual = TRIM if self.sizes is None else RATIO_TRIM
-        return usual if self.question.trim is None else self.question.trim
+        default = TRIM if self.sizes is None else RATIO_TRIM
+        return default if self.question.trim is None else self.question.trim
 
 
 def plan_of(

@@ -23,7 +23,7 @@ BINS: Final = 64
 _STEPS: Final = 16
 _OUTER: Final = 4
 _UNIT: Final = 4 * _STEPS
-_AT: Final = (4, 2)  # The middle of the sixteenth in which the change is.
+_AT: Final = (4, 2)  # The middle of the sixteenth with the sign change.
 _HALF_BELOW: Final = (2, 1)  # Half way from the lower edge to there.
 _HALF_ABOVE: Final = (2, 1 + 2 * _STEPS)  # Half way from there to the upper edge.
 
@@ -32,19 +32,19 @@ _HALF_ABOVE: Final = (2, 1 + 2 * _STEPS)  # Half way from there to the upper edg
 
 
 def edges_for(lower: Integers, upper: Integers, bins: int = BINS) -> Integers:
-    """Return edges of bins that cover all bounds, fine where most of the bounds are.
+    """Return bin edges that cover all bounds and are dense where most bounds lie.
 
     Parameters
     ----------
     lower, upper : (source,)
-        Bounds of each source, in steps.
+        Bounds of each source, in fixed-point units.
     bins
-        How many.
+        The number of bins.
 
     Returns
     -------
     (bin + 1,)
-        Rising. Bins have one width unless a few sources have far wider bounds than the others.
+        Increasing. Bins are equally wide unless a few sources have far wider bounds than the rest.
     """
     first, last = int(lower.min()), int(upper.max()) + 1
     low, high = int(np.quantile(lower, 0.1)), int(np.quantile(upper, 0.9)) + 1
@@ -92,7 +92,7 @@ def histogram_layout(lower: Integers, upper: Integers, edges: Integers) -> Layou
 def encode_values(
     layout: Layout, values: Integers, edges: Integers | None = None, **more: Integers
 ) -> Integers:
-    """Return inputs for values: (source, element); out of bounds gives an invalid input."""
+    """Encode values as (source, element); one outside its bounds gives an invalid input."""
     if edges is None:
         return layout.encode({"value": values, **more})
     bin_index = np.clip(np.searchsorted(edges, values, side="right") - 1, 0, len(edges) - 2)
@@ -178,7 +178,7 @@ class Crossing:
 
 
 def find_crossing(mpc: Mpc, levels: Shares, bins: int) -> Steps[Crossing]:
-    """Find where each row of falling numbers at the edges changes sign [figures 3.2].
+    """Find where each row of decreasing values at the bin edges changes sign [figures 3.2].
 
     ``levels`` is (row * (bin + 1)). The first counts as not negative and the last as negative.
     """
@@ -218,7 +218,7 @@ def _at_masses(mpc: Mpc, histogram: Histogram, masses: Sequence[int]) -> Steps[C
 def _interpolate(
     mpc: Mpc, histogram: Histogram, position: Crossing, numerators: Integers
 ) -> Steps[Shares]:
-    """Return points in the found bins, in 64ths of a step of the inputs.
+    """Return points in the selected bins, in 64ths of a fixed-point unit.
 
     The point of each row is a sixteenth times (change times its first numerator plus its second)
     into the bin, in 64ths: (2, 1) is the middle of the sixteenth of the change, doubled.
@@ -321,8 +321,8 @@ def _spread(
     Squares within a bin are taken at their largest, so the spread is never too small.
     """
     bins, edges = len(histogram.counts), histogram.edges
-    one = mpc.constant([1] * bins)
-    inside = one if high is None else high[0] + high[1]
+    ones = mpc.constant([1] * bins)
+    inside = ones if high is None else high[0] + high[1]
     inside = (inside if low is None else inside - low[1]).claim(1)
     lower = [int(edge) for edge in edges[:-1]]
     grown = [2 * int(edge) + int(width) for edge, width in zip(lower, np.diff(edges), strict=True)]
@@ -332,7 +332,7 @@ def _spread(
     points: list[Shares] = []
     for row, table, is_low in ((low, edges[:-1], True), (high, edges[1:], False)):
         if row is not None:
-            outside = row[1] if is_low else one - row[0] - row[1]
+            outside = row[1] if is_low else ones - row[0] - row[1]
             left.append(outside.claim(1))
             right.append(histogram.counts)
             points += [_table(row[0], table, bins), _table(row[0], table**2, bins)]
@@ -411,7 +411,7 @@ def exact_between(
 ) -> Steps[SharedStatistic]:
     """Return the mean of the weight between two masses, exactly, and its spread.
 
-    The values are clipped to the two quantiles; what was clipped is a public multiple of them.
+    The values are clipped to the two quantiles, whose public multiples are then subtracted.
     """
     mass = sum(int(weight) for weight in weights)
     invariant(0 <= low < high <= mass, "some weight lies between the cuts")

@@ -54,7 +54,7 @@ class Weighting:
     cap: float = 0.02
 
     def settings(self) -> TrustSettings:
-        """Return the settings of :mod:`veilgrid.analytics.reputation.weights` for it."""
+        """Return the corresponding reputation settings."""
         part = (self.tiers - 1) / (max(TIERS.values()) - 1)
         tiers = {name: 1 + (weight - 1) * part for name, weight in TIERS.items()}
         return TrustSettings(tiers=tiers, memory=self.decay, cap=self.cap)
@@ -137,7 +137,7 @@ class Replay:
 def trimmed_mean(values: Floats, weights: Floats, trim: float) -> float:
     """Return the mean of the weight that is left when ``trim`` is cut off at each end.
 
-    The same cuts as on shares: whole steps of weight, cutting through a source where need be.
+    As on shares, the cuts are at integer weights and may split a source's weight.
     """
     mass = float(weights.sum())
     invariant(mass > 0 and values.size > 0, "somebody counts")
@@ -262,7 +262,7 @@ def influences(
 ) -> list[Influence]:
     """Return the influence of every source over the last rounds, the largest first.
 
-    Weights stay as they were: they were fixed before the round.
+    The weights do not change, because they were fixed before each round.
     """
     count = len(rounds.names)
     left_out, worst = np.zeros(count), np.zeros(count)
@@ -309,7 +309,7 @@ def warnings_of(
     count_min: int,
     rating: float | None = None,
 ) -> list[str]:
-    """Return warnings where one source could sway, block or decide a result."""
+    """Return warnings where one source could shift, block or decide a result."""
     warnings = []
     limit = influence_cap(len(rounds.names), weighting.settings())
     swaying = [influence for influence in ranked if influence.worst > limit]
@@ -381,9 +381,9 @@ def weightings(samples: int, seed: int) -> list[Weighting]:
     Parameters
     ----------
     samples : a power of two, 8..4096
-        The number of choices is six times that.
+        The base sample size; six times as many parameter sets are returned.
     seed
-        Of the scrambled sequence.
+        The seed of the scrambled Sobol sequence.
 
     Raises
     ------

@@ -60,7 +60,7 @@ def targets(rounds: ReadingHistory, events: RoundLabels) -> tuple[Indices, Float
 
 
 def errors_of(replayed: Replay, indices: Indices, truths: Floats) -> Floats:
-    """Return errors relative to the mean size of the true figures, (labelled round,)."""
+    """Return errors relative to the mean size of the true values, (labelled round,)."""
     scale = max(float(np.abs(truths).mean()), 1e-300)
     errors: Floats = np.abs(replayed.figures[indices] - truths) / scale
     return errors
@@ -106,12 +106,12 @@ def tune(
     Parameters
     ----------
     rounds, events
-        The past and what is known about it.
+        The history of readings and its labels.
     tried
         Weightings with their replays; weights of a round never depend on later rounds, so a
-        replay of all rounds may be judged on the earlier ones alone.
+        replay of all rounds may be scored on the earlier ones alone.
     default
-        What is used today.
+        The current parameters with their replay.
     held_out : 0.1..0.9
         Share of the labelled rounds, the latest, that takes no part in the choice.
 

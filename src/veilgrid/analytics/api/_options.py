@@ -238,13 +238,13 @@ class AggregateOptions:
         return FeedRequest(privacy=privacy, intervals=self.feed, per_day=self.per_day or PER_DAY)
 
 
-def _parse_tiers(given: Mapping[str, float] | str | None) -> dict[str, float]:
+def _parse_tiers(argument: Mapping[str, float] | str | None) -> dict[str, float]:
     """Return the weight of each tier, from a mapping or from text such as ``tso=4,dso=3``."""
     tiers = dict(TrustSettings().tiers)
-    if isinstance(given, Mapping):
-        entries = [f"{name}={weight}" for name, weight in given.items()]
+    if isinstance(argument, Mapping):
+        entries = [f"{name}={weight}" for name, weight in argument.items()]
     else:
-        entries = [entry.strip() for entry in (given or "").split(",") if entry.strip()]
+        entries = [entry.strip() for entry in (argument or "").split(",") if entry.strip()]
     errors = []
     for entry in entries:
         name, _, text = entry.partition("=")

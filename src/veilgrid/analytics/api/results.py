@@ -73,7 +73,7 @@ class SourceConduct:
 
 @dataclass(frozen=True, slots=True)
 class PlausibilityCheck:
-    """Whether an aggregate is physically plausible for the rated element, and why not."""
+    """The result of checking an aggregate's physical plausibility, with any faults."""
 
     passed: bool
     faults: tuple[str, ...]

@@ -70,7 +70,7 @@ class Bins:
         return float(self.edges_kw[-1])
 
     def layout(self) -> Layout:
-        """Return what every device sends."""
+        """Return the layout of a device's input."""
         return Layout(
             (
                 Number("part", 0, FILL_STEPS - 1),
@@ -85,7 +85,7 @@ class Bins:
         Raises
         ------
         InputError
-            A capacity does not fit; all such are named.
+            Some capacities are outside the bins; the error lists them.
         """
         capacities = np.asarray(capacities_kw, np.float64)
         bad = np.flatnonzero(
@@ -136,7 +136,7 @@ class FailureModel:
     failure: Floats
 
     def __post_init__(self) -> None:
-        """Refuse probabilities that are none."""
+        """Reject values that are not probabilities."""
         invariant(self.failure.shape[0] == len(self.weights), "a row of probabilities a scenario")
         invariant(len(self.weights) <= SCENARIO_COUNT_MAX, "at most 16 scenarios")
         invariant(bool(abs(self.weights.sum() - 1) < 1e-9), "scenarios' probabilities sum to one")
@@ -218,21 +218,21 @@ def tally(
     capacity: int,
     fill: tuple[str, int] = ("fill", 1),
 ) -> Tally:
-    """Sum inputs by class, without a message.
+    """Sum the inputs by failure class; this needs no communication.
 
     Parameters
     ----------
     batch
         Validated inputs.
     classes
-        Of all devices of the fleet.
+        The failure classes of all devices in the fleet.
     rows : (client of the batch,)
-        Which device of the fleet each client is.
+        The device index of each client.
     capacity
-        Devices that the fleet may have; bounds of sums follow from it.
+        The maximum number of devices, which bounds the sums.
     fill
-        Part of the layout that says how far a device is within its bin, and what it is multiplied
-        by for :data:`FILL_STEPS` a bin.
+        The part of the layout with a device's offset in its bin, and the factor that scales
+        it to :data:`FILL_STEPS` per bin.
     """
     block_sums = [
         _tally_block(part, classes, rows[block_rows], capacity, fill)
@@ -256,7 +256,7 @@ def _tally_block(
     capacity: int,
     inside: tuple[str, int],
 ) -> tuple[list[Shares], list[Shares]]:
-    """Return counts and fills by class of the clients of a batch whose shares are kept."""
+    """Return counts and fills by class of the clients of a batch whose shares are stored."""
     counts, fills = [], []
     for failure_classes in classes:
         below, weight = failure_classes.below[rows], failure_classes.above_weight[rows]
@@ -279,7 +279,7 @@ def log_moments(levels: Floats, capacities: Floats, points: Floats) -> tuple[Flo
     """Return a device's log-moment and its derivatives: three times (point, class, bin).
 
     ``K(s) = log(p + (1 - p) exp(s c))`` for capacity ``c`` that is lost with probability ``p``.
-    They are applied to shares, so they come out alike at all parties.
+    The tables are applied to shares, so they must be identical at all parties.
     """
     p = levels[None, :, None]
     there = (1 - p) * exponential(points[:, None, None] * capacities[None, None, :])
@@ -415,12 +415,12 @@ def exact_capacity(
         tables.append(np.rint(counts).reshape(-1, width))
         start += size
     sizes = bins.edges_kw / bins.top_kw
-    held = [failure_classes.levels for failure_classes in classes]
-    pairs = list(zip(held, tables, strict=True))
+    occupied = [failure_classes.levels for failure_classes in classes]
+    pairs = list(zip(occupied, tables, strict=True))
     mean = np.array([float((1 - p) @ table @ sizes) for p, table in pairs])
     variance = np.array([float((p * (1 - p)) @ table @ sizes**2) for p, table in pairs])
     miss = 1.0 - confidence
-    tail = exact_tail(sizes, held, tables, history.weights, miss, levels)
+    tail = exact_tail(sizes, occupied, tables, history.weights, miss, levels)
     unit = bins.top_kw
     return Capacity(
         float(history.weights @ mean) * unit,

@@ -20,16 +20,16 @@ from veilgrid.grid.network import Floats
 POINTS: Final = np.array(
     [-9.0, -6.0, -4.5, -3.5, -2.7, -2.0, -1.4, -0.8, -0.3, 0.3, 0.8, 1.5, 2.2, 3.2, 4.5, 7.0]
 )
-"""Sixteen public points, in standard deviations: where log-moments of a scenario are opened."""
+"""Sixteen public points, in standard deviations, at which log-moments are opened."""
 
 BOUND_FACTORS: Final = np.array([0.25, 0.5, 0.7, 0.85, 1.0, 1.25, 1.7, 4.0])
-"""Where the certified bound is tried, as multiples of the point that a normal sum would choose."""
+"""Candidate points of the certified bound, as multiples of the optimum for a normal sum."""
 
 POINT_MAX: Final = 200.0
 _SPREAD_MIN: Final = 1e-4
 _STEPS: Final = 4000
 _HALVINGS: Final = 34
-"""Quantiles are found to 6e-11 of what is installed."""
+"""Quantiles are found to 6e-11 of the installed capacity."""
 ATOMS_MAX: Final = 100_000
 
 _Below = Callable[[Floats], Floats]
@@ -86,7 +86,7 @@ def points_of(moments: Moments) -> Floats:
 
 
 def bound_points_of(moments: Moments, weights: Floats, miss: float) -> Floats:
-    """Return where the certified bound is tried, the same for all scenarios: (point,)."""
+    """Return the candidate points of the certified bound, shared by all scenarios: (point,)."""
     tried = np.geomspace(1e-6, POINT_MAX, 400)
     exponents = -np.outer(moments.mean, tried) + np.outer(moments.variance, tried**2) / 2
     best = int(np.argmax(_bounds(tried, exponents, weights, miss)))
@@ -124,8 +124,8 @@ class _Scenario:
         good = (np.abs(root) > 1e-6) & (np.abs(saddle) > 1e-12) & (root * saddle > 0)
         scores = root[good] + np.log(saddle[good] / root[good]) / root[good]
         places = slope[good]
-        kept = _increasing_indices(places, scores)
-        self._places, self._scores = places[kept], scores[kept]
+        increasing = _increasing_indices(places, scores)
+        self._places, self._scores = places[increasing], scores[increasing]
         self._centre = float(np.mean(slope))
         if len(self._places) >= 2:
             self._inner = PchipInterpolator(self._places, self._scores)
@@ -146,14 +146,14 @@ class _Scenario:
 
 def _increasing_indices(places: Floats, scores: Floats) -> list[int]:
     """Return the indices of a subsequence on which both arrays strictly increase."""
-    kept: list[int] = []
+    increasing: list[int] = []
     for index in range(len(places)):
-        if not kept or (
-            places[index] - places[kept[-1]] > 1e-9 * max(abs(places[index]), 1.0)
-            and scores[index] > scores[kept[-1]]
+        if not increasing or (
+            places[index] - places[increasing[-1]] > 1e-9 * max(abs(places[index]), 1.0)
+            and scores[index] > scores[increasing[-1]]
         ):
-            kept.append(index)
-    return kept
+            increasing.append(index)
+    return increasing
 
 
 def tail_of(
@@ -171,7 +171,7 @@ def tail_of(
     Parameters
     ----------
     logs
-        Of each scenario.
+        The log-moments of each scenario.
     weights : (scenario,), sum 1
         Probabilities of the scenarios.
     miss : 0..1
@@ -213,7 +213,7 @@ def _quantiles(below: _Below, levels: Floats, installed: float, step: float) -> 
         width /= 2
         low = np.where(below(low + width) <= levels, low + width, low)
     if step:
-        # Half a step above a multiple stands the probability to exceed it.
+        # Continuity correction: evaluate half a step above each multiple.
         low = np.floor(low / step + 0.5) * step
     return np.minimum(low, installed)
 
@@ -235,7 +235,7 @@ def exact_tail(
     counts: Sequence[Floats],
     weights: Floats,
     miss: float,
-    wanted: Sequence[float] = (),
+    quantile_levels: Sequence[float] = (),
 ) -> Tail:
     """Return the tail of a small fleet by convolution.
 
@@ -246,12 +246,12 @@ def exact_tail(
     levels : one a scenario, (class,)
         Probabilities of failure.
     counts : one a scenario, (class, bin)
-        How many devices there are of each.
+        The number of devices in each class and bin.
     weights : (scenario,), sum 1
         Probabilities of the scenarios.
     miss : 0..1
         One minus the confidence.
-    wanted
+    quantile_levels
         Probabilities of further quantiles.
     """
     sums, masses = [], []
@@ -283,8 +283,8 @@ def exact_tail(
         quantile=float(at[last]),
         certified=floor,
         shortfall_mean=min(max(worst / miss, floor), float(at[last])),
-        levels=np.asarray(wanted, dtype=np.float64),
-        quantiles=np.array([at[place(level)] for level in wanted], dtype=np.float64),
+        levels=np.asarray(quantile_levels, dtype=np.float64),
+        quantiles=np.array([at[place(level)] for level in quantile_levels], dtype=np.float64),
     )
 
 

@@ -23,9 +23,9 @@ Floats = npt.NDArray[np.float64]
 TAIL: Final = 1e-15
 """Probability that may be cut off a distribution; it counts as unlimited loss."""
 
-_ROUNDING: Final = 1e-13  # what a fast Fourier transform may be wrong by
+_ROUNDING: Final = 1e-13  # rounding error of the fast Fourier transform
 _STEP: Final = 1e-3
-_WHOLE: Final = 1 << 18  # up to that many losses nothing is cut
+_WHOLE: Final = 1 << 18  # distributions up to this length are not truncated
 _SIZE_MAX: Final = 1 << 22
 _ORDERS: Final = np.geomspace(0.05, 2000.0, 60)
 
@@ -71,7 +71,7 @@ class Loss:
         return high
 
     def regrid(self, step: float) -> "Loss":
-        """Return the same on multiples of ``step``, each loss rounded up."""
+        """Return the distribution on multiples of ``step``, each loss rounded up."""
         bins = np.ceil(self.losses() / step - 1e-9).astype(np.int64)
         first = int(bins[0])
         masses = np.bincount(bins - first, self.masses).astype(np.float64)
@@ -86,7 +86,7 @@ def gaussian_loss(sigma: float, sensitivity: int) -> Loss:
     sigma : > 0, steps
         Parameter of the discrete Gaussian.
     sensitivity : > 0, steps
-        Largest change of the figure by one device.
+        Largest change of the statistic by one device.
 
     Returns
     -------
@@ -121,7 +121,7 @@ def skellam_loss(variance: float, sensitivity: int) -> Loss:
 
 
 def compose(parts: Sequence[tuple[Loss, int]]) -> Loss:
-    """Return the loss of independent releases, each part so many times.
+    """Return the loss of independent releases, given as distributions with their counts.
 
     Parts with one step are added exactly; other steps are replaced by a finer one, rounded up.
     """
@@ -144,15 +144,15 @@ def compose(parts: Sequence[tuple[Loss, int]]) -> Loss:
         raise InputError([Finding("accountant", "losses spread too far", "use more noise")])
     size = 1 << max(needed - 1, 1).bit_length()
     spectrum = np.ones(size // 2 + 1, np.complex128)
-    kept = 1.0
+    finite_mass = 1.0
     for loss, count in chosen:
         folded = np.bincount(np.arange(loss.masses.size) % size, loss.masses, size)
         spectrum *= np.fft.rfft(folded) ** count
-        kept *= (1.0 - loss.unlimited) ** count
+        finite_mass *= (1.0 - loss.unlimited) ** count
     masses = np.maximum(np.fft.irfft(spectrum, size), 0.0)
     masses = np.roll(masses, -(shift % size))
     cut = 2 * TAIL if longest - shift > size or shift else 0.0
-    return Loss(start + shift * step, step, masses, min(1.0 - kept + cut + _ROUNDING, 1.0))
+    return Loss(start + shift * step, step, masses, min(1.0 - finite_mass + cut + _ROUNDING, 1.0))
 
 
 def _common_step(parts: Sequence[tuple[Loss, int]]) -> float:
@@ -211,13 +211,13 @@ class Charge(msgspec.Struct, frozen=True, tag=True):
     slack: float = 0.0
 
     def __post_init__(self) -> None:
-        """Refuse what no release can be."""
+        """Reject invalid parameters."""
         claims = self.kind in ("gaussian", "skellam") and self.sigma > 0 and self.sensitivity > 0
         invariant(claims and self.count > 0, "a charge is positive and of a known kind")
         invariant(0.0 <= self.slack < 1.0, "slack is a probability")
 
     def loss(self) -> Loss:
-        """Return the loss of one of its numbers."""
+        """Return the privacy loss of one released value."""
         return _loss(self.kind, self.sigma, self.sensitivity)
 
 
@@ -270,7 +270,7 @@ def zcdp_rho(epsilon: float, delta: float) -> float:
 def normal_delta(noise: float, epsilon: float) -> float:
     """Return the delta of continuous Gaussian noise, in units of the sensitivity.
 
-    [Balle and Wang 2018]; only where the search for integer noise begins.
+    [Balle and Wang 2018]; this only starts the search for the integer noise.
     """
     half, ratio = 0.5 / noise, epsilon * noise
     first, second = log_ndtr(half - ratio), epsilon + log_ndtr(-half - ratio)
@@ -302,15 +302,15 @@ def sigma_for(
     kind
         ``gaussian`` or ``skellam``.
     epsilon : 0.001..10
-        Of all numbers together.
+        The guarantee for all released values together.
     delta : 1e-11..0.1
-        Of all numbers together.
+        The guarantee for all released values together.
     sensitivity : > 0, steps
         Largest change of each number by one device.
     count
-        Numbers that one device changes.
+        The number of values that one device changes.
     slack
-        Of each, see :class:`Charge`.
+        The addition to delta for each value; see :class:`Charge`.
 
     Returns
     -------

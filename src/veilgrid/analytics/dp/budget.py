@@ -97,7 +97,7 @@ class BudgetFile:
 def open_budget(
     path: Path, epsilon: float | None, delta: float, wait_s: float = WAIT_S
 ) -> Iterator[BudgetFile]:
-    """Open or create a ledger and hold it until the block ends.
+    """Open or create a budget file and lock it until the block ends.
 
     Other processes wait: two releases from one budget never run at the same time.
 

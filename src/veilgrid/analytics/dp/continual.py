@@ -97,9 +97,9 @@ def plan_feed(
     Parameters
     ----------
     guarantee
-        For the whole feed.
+        The guarantee for the whole feed.
     intervals : 1..10000
-        How many totals are published.
+        The number of published totals.
     sensitivity : > 0, steps
         Largest change of one interval's total by one device.
     block
@@ -110,7 +110,7 @@ def plan_feed(
     Raises
     ------
     InputError
-        The feed is too long, or the way unknown.
+        The feed is too long, or the mechanism is unknown.
     """
     if not 1 <= intervals <= _INTERVALS_MAX:
         problem = f"found {intervals}, expected 1..{_INTERVALS_MAX}"
@@ -168,14 +168,14 @@ def _spread(column: Floats) -> float:
 
 
 def publish(mpc: Mpc, plan: FeedPlan, totals: Shares) -> Steps[list[int]]:
-    """Open the next number of the feed with its noise, in coarse steps.
+    """Open the next number of the feed with its noise, in coarse units.
 
     Parameters
     ----------
     mpc
-        Engine or plain numbers.
+        The MPC engine, or its cleartext counterpart.
     plan
-        Of the feed.
+        The feed's mechanism.
     totals : (interval,), steps
         Shares of all totals so far, the newest last; kept shared between intervals.
     """
@@ -193,9 +193,9 @@ def running_totals(plan: FeedPlan, opened: npt.NDArray[np.int64]) -> Floats:
     Parameters
     ----------
     plan
-        Of the feed.
-    opened : (interval,), coarse steps
-        What :func:`publish` opened, the oldest first.
+        The feed's mechanism.
+    opened : (interval,), coarse units
+        The values that :func:`publish` opened, oldest first.
     """
     half = 0.5 if plan.shift else 0.0
     numbers = (

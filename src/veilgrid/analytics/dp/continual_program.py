@@ -74,9 +74,9 @@ class Feed:
 
     def deviation(self, interval: int) -> float:
         """Return the standard deviation of the total up to an interval, in units of readings."""
-        own = np.array(self.plan.column, np.float64) / 2**FACTOR_BITS
-        rest = {"interval": np.ones(len(own)), "prefix": np.eye(1, len(own))[0]}
-        spread = math.sqrt(float((rest.get(self.plan.way, own)[: interval + 1] ** 2).sum()))
+        column = np.array(self.plan.column, np.float64) / 2**FACTOR_BITS
+        rest = {"interval": np.ones(len(column)), "prefix": np.eye(1, len(column))[0]}
+        spread = math.sqrt(float((rest.get(self.plan.way, column)[: interval + 1] ** 2).sum()))
         return self.plan.sigma * self.quantum * spread / self.scale
 
     def needs(self, interval: int) -> range:
@@ -128,7 +128,7 @@ class FeedRound:
 
 
 def release_interval(mpc: Mpc, parameters: FeedRound, batch: BulkBatch) -> Steps[list[int]]:
-    """Open the number of the newest interval with its noise, in coarse steps."""
+    """Open the number of the newest interval with its noise, in coarse units."""
     places, value = np.array(parameters.places, np.int64), batch.number("value")
     totals: list[Shares] = []
     for interval in range(parameters.interval + 1):
@@ -146,5 +146,5 @@ def is_covered(parameters: FeedRound) -> bool:
 
 
 def interval_values(totals: Sequence[float]) -> list[float]:
-    """Return by how much each published total differs from the one before."""
+    """Return the difference between each published total and the previous one."""
     return [float(step) for step in np.diff(np.array([0.0, *totals]))]

@@ -32,7 +32,7 @@ SLOTS_A_DAY: Final = 96
 _ADDED: Final = frozenset({"sum", "mean", "weighted-mean"})
 _COUNTED: Final = frozenset({"median", "quantile", "trimmed-mean", "cvar"})
 _SIGMA_AIM: Final = 100.0
-_SIGMA_AIM_BINS: Final = 40.0  # a histogram draws one number a bin
+_SIGMA_AIM_BINS: Final = 40.0  # a histogram samples noise for each bin
 _TAIL: Final = 2.0**-60
 
 
@@ -153,7 +153,7 @@ class ReleasePlan:
         return float(2.0**self.shift / self.factor)
 
     def steps(self, opened: int, roundings: int = 1) -> float:
-        """Return an opened number in steps; half a coarse step is added for each rounding down."""
+        """Convert an opened value to fixed-point units, adding half a coarse unit per rounding."""
         return (opened + (0.5 * roundings if self.shift else 0.0)) * self.quantum
 
 
@@ -182,10 +182,10 @@ def plan_noise(
     numbers
         How many numbers of one release a device changes: 1 for a sum, 2 for a histogram.
     bound : steps
-        No valid figure is larger in magnitude.
+        A bound on the magnitude of a valid statistic.
     squares
         Sum of the squares of all weights; by default every device has weight 1. Used by ``local``,
-        where each device's noise is weighed with its reading.
+        where each device's noise is weighted like its reading.
 
     Raises
     ------
@@ -294,7 +294,7 @@ def predicted_error(noise_sd: float, ranges: Sequence[float]) -> float:
     Parameters
     ----------
     noise_sd : unit of the sum
-        Of the sum.
+        The standard deviation of the noise on the sum.
     ranges : (device,), unit of the sum
         Weighted distance of each device's bounds.
     """
@@ -379,7 +379,7 @@ class Budget:
         return None if number is None else self._answers[number]
 
     def attempts(self, key: bytes) -> int:
-        """Return how often this question was reserved, answered or not."""
+        """Return how often this query was reserved, answered or not."""
         return sum(reservation.key == key for reservation in self._reserved)
 
     def loss(self, day: str) -> Loss:
@@ -409,7 +409,7 @@ class Budget:
     def reserve(self, day: str, key: bytes, charges: Sequence[Charge]) -> Reserved:
         """Return the reservation to be made durable before anything is computed.
 
-        A question that was reserved and not answered (a crash) is charged once more, because
+        A query that was reserved and not answered (a crash) is charged once more, because
         somebody may have seen its answer.
 
         Raises
@@ -417,15 +417,15 @@ class Budget:
         InputError
             The day's budget does not allow it.
         """
-        held = [
+        earlier = [
             charge
             for reservation in self._reserved
             if reservation.day == day
             for charge in reservation.charges
         ]
-        delta = compose_charges([*held, *charges]).delta(self.terms.epsilon)
+        delta = compose_charges([*earlier, *charges]).delta(self.terms.epsilon)
         if delta > self.terms.delta:
-            now = compose_charges(held).epsilon(self.terms.delta) if held else 0.0
+            now = compose_charges(earlier).epsilon(self.terms.delta) if earlier else 0.0
             problem = (
                 f"the budget of {day} does not allow this release: {self.count(day)} releases "
                 f"have spent epsilon {now:.3g} of {self.terms.epsilon:g} at delta "

@@ -80,7 +80,7 @@ class CalibratedQuery:
 
     @property
     def weights(self) -> dict[str, int]:
-        """Return the weight of each device in the figure."""
+        """Return the weight of each device in the statistic."""
         is_weighted = self.function == "weighted-mean" or bool(self.edges)
         return {source.name: source.weight if is_weighted else 1 for source in self.sources}
 
@@ -89,7 +89,7 @@ def calibrate(
     function: str,
     sources: Sequence[PrivateSource],
     guarantee: Guarantee,
-    who: Participants,
+    participants: Participants,
     *,
     mode: str = "committee",
     level: float = 0.5,
@@ -103,7 +103,7 @@ def calibrate(
         See :class:`CalibratedQuery`.
     sources
         The devices. The noise depends only on their bounds and weights.
-    guarantee, who, mode
+    guarantee, participants, mode
         See :func:`~veilgrid.analytics.dp.mechanisms.plan_noise`.
 
     Raises
@@ -117,8 +117,8 @@ def calibrate(
         # One device moves its weight from one bin to another: two numbers, each by its weight.
         largest = max(source.weight for source in listed)
         total = sum(source.weight for source in listed)
-        plan = plan_noise(mode, guarantee, who, largest, numbers=2, bound=total)
-        return CalibratedQuery(function, level, side, listed, who, plan, _edges(listed))
+        plan = plan_noise(mode, guarantee, participants, largest, numbers=2, bound=total)
+        return CalibratedQuery(function, level, side, listed, participants, plan, _edges(listed))
     weighted = function == "weighted-mean"
     weights = [source.weight if weighted else 1 for source in listed]
     reach = [w * (source.upper - source.lower) for w, source in zip(weights, listed, strict=True)]
@@ -129,8 +129,8 @@ def calibrate(
     if mode == "local":
         reach = [source.upper - source.lower for source in listed]
     squares = sum(w * w for w in weights)
-    plan = plan_noise(mode, guarantee, who, max(*reach, 1), bound=bound, squares=squares)
-    return CalibratedQuery(function, level, side, listed, who, plan)
+    plan = plan_noise(mode, guarantee, participants, max(*reach, 1), bound=bound, squares=squares)
+    return CalibratedQuery(function, level, side, listed, participants, plan)
 
 
 def _edges(sources: Sequence[PrivateSource]) -> tuple[int, ...]:
@@ -190,12 +190,14 @@ def sample_noise_shares(plan: ReleasePlan, count: int, randomness: Randomness) -
 
 def check_presence(question: CalibratedQuery, devices: int, silent: int, count_min: int) -> None:
     """Abort the round if too few devices or parties contributed readings or noise."""
-    who, plan = question.who, question.plan
+    participants, plan = question.who, question.plan
     if devices < count_min:
         raise RunAborted(f"only {devices} valid readings, at least {count_min} are needed")
-    if plan.mode == "parties" and silent > who.degree:
-        raise RunAborted(f"{silent} parties added no valid noise, at most {who.degree} may fail")
-    floor = int(who.honest_share * who.devices)
+    if plan.mode == "parties" and silent > participants.degree:
+        raise RunAborted(
+            f"{silent} parties added no valid noise, at most {participants.degree} may fail"
+        )
+    floor = int(participants.honest_share * participants.devices)
     if plan.mode == "devices" and devices < floor:
         raise RunAborted(f"only {devices} devices added noise, at least {floor} are needed")
 
@@ -234,13 +236,13 @@ def histogram_statistic(
     function
         ``median``, ``quantile``, ``trimmed-mean`` or ``cvar``.
     level : 0..1
-        Of the quantile; part trimmed off each end; the tail mean is that of what lies above it.
+        The level of the quantile or tail mean, or the fraction trimmed at each end.
     counts : (bin,)
-        With noise; negative ones count as 0.
+        The noisy counts; negative ones count as 0.
     edges : (bin + 1,)
-        Where bins begin and end.
+        The bin edges.
     side
-        Which tail the tail mean is of.
+        The tail of the tail mean.
     """
     masses = np.maximum(np.asarray(counts, np.float64), 0.0)
     total = float(masses.sum())
@@ -270,12 +272,12 @@ def _inverse(shares: Floats, edge_values: Floats, level: float) -> float:
 
 
 def _mean_between(shares: Floats, edge_values: Floats, low: float, high: float) -> float:
-    """Return the mean of what lies between two levels, evenly spread within each bin."""
-    kept = np.clip(np.minimum(shares[1:], high) - np.maximum(shares[:-1], low), 0.0, None)
-    if kept.sum() <= 0:
+    """Return the mean between two quantile levels, assuming a uniform density in each bin."""
+    masses = np.clip(np.minimum(shares[1:], high) - np.maximum(shares[:-1], low), 0.0, None)
+    if masses.sum() <= 0:
         return _inverse(shares, edge_values, (low + high) / 2)
     gaps = np.maximum(shares[1:] - shares[:-1], 1e-300)
     start = np.clip((np.maximum(shares[:-1], low) - shares[:-1]) / gaps, 0.0, 1.0)
     stop = np.clip((np.minimum(shares[1:], high) - shares[:-1]) / gaps, 0.0, 1.0)
     middles = edge_values[:-1] + (start + stop) / 2 * np.diff(edge_values)
-    return float(np.dot(kept, middles) / kept.sum())
+    return float(np.dot(masses, middles) / masses.sum())

@@ -113,9 +113,9 @@ def publish_feed(
         log = _Log(ledger, request, feed)
         series.check(log, request)
         for interval in range(series.last + 1):
-            if log.known(interval) is None:
+            if log.stored_release(interval) is None:
                 log.publish(interval, series, config, question.count_min)
-        numbers = [log.known(interval) or {} for interval in range(series.last + 1)]
+        numbers = [log.stored_release(interval) or {} for interval in range(series.last + 1)]
         budget = describe_budget(ledger, privacy, request.day_of(series.last))
     error = _relative_error(feed, series, series.last) / (series.last + 1)
     return _report(feed, request, question, config, numbers, budget, (error, notices[1:]))
@@ -145,13 +145,13 @@ class _Series:
         return json.dumps(sorted(rows, key=lambda entry: entry[0]))
 
     def check(self, log: "_Log", request: FeedRequest) -> None:
-        """Refuse gaps, intervals that changed after they were published, and too many."""
+        """Reject gaps, surplus intervals and intervals that changed after their publication."""
         findings = []
         if self.last >= request.intervals:
             problem = f"found {self.last + 1}, the feed was planned for {request.intervals}"
             findings.append(Finding("column interval", problem, "start a new feed"))
         for interval in range(self.last + 1):
-            known = log.known(interval)
+            known = log.stored_release(interval)
             if interval in self.rows:
                 if known is not None and known["rows"] != log.digest(self.fingerprint(interval)):
                     problem = "its readings are not those that were published"
@@ -167,32 +167,32 @@ class _Log:
     """The published intervals of one feed in its budget file."""
 
     def __init__(self, ledger: BudgetFile, request: FeedRequest, feed: Feed) -> None:
-        self._ledger, self._asked, self.feed = ledger, request, feed
+        self._ledger, self._request, self.feed = ledger, request, feed
 
-    def _question(self, interval: int) -> bytes:
-        return f"{self._asked.head} interval {interval}".encode()
+    def _interval_key(self, interval: int) -> bytes:
+        return f"{self._request.head} interval {interval}".encode()
 
     def digest(self, text: str) -> str:
         """Return a keyed hash, from which readings cannot be guessed."""
         return self._ledger.keyed(text.encode()).hex()
 
-    def known(self, interval: int) -> dict[str, Any] | None:
-        """Return what was published for an interval, or None."""
-        answer = self._ledger.budget.answer(self._ledger.keyed(self._question(interval)))
+    def stored_release(self, interval: int) -> dict[str, Any] | None:
+        """Return the stored release of an interval, or None."""
+        answer = self._ledger.budget.answer(self._ledger.keyed(self._interval_key(interval)))
         return None if answer is None else json.loads(answer)
 
     def publish(
         self, interval: int, series: _Series, config: CommitteeConfig, count_min: int
     ) -> None:
         """Charge, compute and store an interval; a restarted one is charged again."""
-        ledger, request, feed = self._ledger, self._asked, self.feed
+        ledger, request, feed = self._ledger, self._request, self.feed
         for day in range(interval // request.per_day + 1):
             self._release(f"{request.head} head {day}", day, feed)
-        question = self._question(interval)
+        question = self._interval_key(interval)
         begun = ledger.budget.attempts(ledger.keyed(question))
         again = [feed.charge_again(interval)]
         if begun and feed.plan.way != "interval":
-            for day in range(interval // request.per_day):  # The number is made of their days too.
+            for day in range(interval // request.per_day):  # The value depends on earlier days too.
                 name = f"{request.head} interval {interval} again {begun} for {day}"
                 date_of = request.day_of(day * request.per_day)
                 ledger.release(date_of, name.encode(), again, lambda: b"{}")
@@ -204,7 +204,7 @@ class _Log:
         ledger.release(request.day_of(interval), question, [], compute, again)
 
     def _release(self, name: str, day: int, feed: Feed) -> None:
-        date_of = self._asked.day_of(day * self._asked.per_day)
+        date_of = self._request.day_of(day * self._request.per_day)
         self._ledger.release(
             date_of, name.encode(), [feed.charge()], lambda: msgspec.json.encode(feed)
         )
@@ -267,22 +267,22 @@ def _run_interval(
     feed: Feed, interval: int, series: _Series, config: CommitteeConfig, count_min: int
 ) -> dict[str, Any]:
     """Let the committee publish one interval; each source sends one message an interval."""
-    listed, values = series.readings.sources, series.readings.values
+    sources, values = series.readings.sources, series.readings.values
     rows = [(at, row) for at in feed.needs(interval) for row in series.rows[at]]
     parameters = FeedRound(
         feed=feed,
         interval=interval,
         places=tuple(at for at, _ in rows),
-        lower=tuple(round(listed[row].lower * feed.scale) for _, row in rows),
-        upper=tuple(round(listed[row].upper * feed.scale) for _, row in rows),
+        lower=tuple(round(sources[row].lower * feed.scale) for _, row in rows),
+        upper=tuple(round(sources[row].upper * feed.scale) for _, row in rows),
         count_min=count_min,
     )
     if not is_covered(parameters):
         problem = "has bounds further apart than the noise of the feed was planned for"
         raise InputError([Finding(f"interval {interval + 1}", problem, "start a new feed")])
-    given = np.array([values[row] or 0.0 for _, row in rows], np.float64)
-    steps = np.clip(np.rint(given * feed.scale), -(2.0**52), 2.0**52).astype(np.int64)
-    names = [f"{at + 1}/{listed[row].name}" for at, row in rows]
+    readings = np.array([values[row] or 0.0 for _, row in rows], np.float64)
+    steps = np.clip(np.rint(readings * feed.scale), -(2.0**52), 2.0**52).astype(np.int64)
+    names = [f"{at + 1}/{sources[row].name}" for at, row in rows]
     inputs = {
         name: None if values[row] is None else line.tolist()
         for name, (_, row), line in zip(names, rows, parameters.encode(steps), strict=True)
@@ -319,7 +319,7 @@ def _report(
     half = float(special.ndtri((1 + question.confidence) / 2)) * errors[-1]
     interval = (totals[-1] - half, totals[-1] + half)
     newest = numbers[-1]
-    each = [
+    releases = [
         {
             "interval": index + 1,
             "total": total,
@@ -368,6 +368,6 @@ def _report(
             "first_day": request.day,
             "way": feed.plan.way,
             "errors": {way: error / feed.scale for way, error in feed.plan.errors.items()},
-            "each": each,
+            "each": releases,
         },
     }

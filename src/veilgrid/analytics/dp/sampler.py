@@ -38,10 +38,10 @@ class Bits:
             fresh = int.from_bytes(self._randomness.octets(_CHUNK), "little")
             self._pool |= fresh << self._left
             self._left += 8 * _CHUNK
-        taken = self._pool & ((1 << count) - 1)
+        value = self._pool & ((1 << count) - 1)
         self._pool >>= count
         self._left -= count
-        return taken
+        return value
 
     def below(self, bound: int) -> int:
         """Return a uniform number 0..bound-1."""
@@ -95,7 +95,7 @@ def discrete_gaussian(randomness: Randomness, variance: Fraction, count: int) ->
     variance : > 0, steps squared
         Parameter of the distribution, a fraction; nearly its variance.
     count
-        Independent draws.
+        The number of independent samples.
 
     Returns
     -------
@@ -121,7 +121,7 @@ def poisson_limits(mean: Fraction) -> tuple[int, tuple[int, ...]]:
     Parameters
     ----------
     mean : > 0
-        Of the Poisson distribution, a fraction.
+        The mean of the Poisson distribution, as a fraction.
     """
     if not 0 < mean <= VARIANCE_MAX:
         problem = f"found mean {float(mean):g}, expected 0..{VARIANCE_MAX}"
@@ -159,9 +159,9 @@ def sample_from_table(
     limits : rising, 0..2**bits
         Probability up to each value times ``2**bits``.
     bits : at least 64
-        Of the uniform numbers.
+        The length of the uniform random numbers.
     count
-        Independent draws.
+        The number of independent samples.
     """
     invariant(bits >= 64, "a first comparison takes 64 bits")
     tops = [min(limit >> (bits - 64), 2**64 - 1) for limit in limits]
@@ -190,9 +190,9 @@ def skellam(randomness: Randomness, variance: Fraction, count: int) -> Integers:
     randomness
         The source of random bytes.
     variance : 0..4e6, steps squared
-        A fraction.
+        The variance, as a fraction.
     count
-        Independent draws.
+        The number of independent samples.
 
     Returns
     -------

@@ -42,8 +42,8 @@ def read_fleet(
     )
     names = [row.cells["scenario"] for row in shock_table.rows] if shock_table else []
     own_names = [name for name in dict.fromkeys(names) if name and name not in FLEET]
-    wanted = Wanted(required=columns, names=own_names, unit="share")
-    table = read(source, wanted, notes)
+    schema = Wanted(required=columns, names=own_names, unit="share")
+    table = read(source, schema, notes)
     scenarios = _read_shocks(shock_table, table, notes) if shock_table else {}
     if not table.rows and not notes.findings:
         notes.fault(table.file, "contains no devices", "give at least one row below the header")

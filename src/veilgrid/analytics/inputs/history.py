@@ -26,8 +26,8 @@ def read_rounds(source: TableInput) -> tuple[ReadingHistory, list[Finding]]:
         The table is invalid; every error is listed with its row and column.
     """
     notes = Notes()
-    wanted = Wanted(required=_COLUMNS, optional=("baseline",), alike=READINGS)
-    table = read(source, wanted, notes)
+    schema = Wanted(required=_COLUMNS, optional=("baseline",), alike=READINGS)
+    table = read(source, schema, notes)
     check_strangers(table, (*_COLUMNS, "baseline"), notes)
     raise_errors(notes)
     if not table.rows:

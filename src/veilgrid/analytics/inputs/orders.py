@@ -34,13 +34,13 @@ def read_orders(
         not raised if ``skips_bad_rows`` is set.
     """
     notes = Notes()
-    wanted = Wanted(
+    schema = Wanted(
         required=(*COLUMNS, "bus") if with_bus else COLUMNS,
         optional=OPTIONAL,
         units=dict.fromkeys(QUANTITIES, "MW") if with_bus else {},
         alike=QUANTITIES,
     )
-    table = read(source, wanted, notes)
+    table = read(source, schema, notes)
     check_strangers(table, (*COLUMNS, *OPTIONAL), notes)
     price_factor = _per_quantity(table, notes)
     skipped = [(entry.where.rpartition(" row ")[2], str(entry)) for entry in notes.findings]

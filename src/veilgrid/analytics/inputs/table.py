@@ -105,7 +105,7 @@ def open_table(
     return TableInput(name, frame.to_csv(index=False, lineterminator="\n").encode(), progress)
 
 
-def read(source: TableInput, wanted: Sequence[str] | Wanted, notes: Notes) -> Table:
+def read(source: TableInput, schema: Sequence[str] | Wanted, notes: Notes) -> Table:
     """Parse a table and record errors in its rows in ``notes``.
 
     Raises
@@ -113,7 +113,7 @@ def read(source: TableInput, wanted: Sequence[str] | Wanted, notes: Notes) -> Ta
     InputError
         The file cannot be read or does not have the required columns.
     """
-    table = read_table(source.name, source.read_bytes(), wanted, notes, track=source.track)
+    table = read_table(source.name, source.read_bytes(), schema, notes, track=source.track)
     if table is None:
         raise_errors(notes)
         raise InputError([Finding(source.name, "contains no table")])

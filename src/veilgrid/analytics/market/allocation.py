@@ -19,7 +19,7 @@ from veilgrid.analytics.market.auction import (
     search,
     tick_of,
 )
-from veilgrid.analytics.market.order_shares import project_by_side
+from veilgrid.analytics.market.order_shares import project_by_side, sum_of_products
 from veilgrid.mpc import clip
 from veilgrid.mpc.comparison import Mpc
 from veilgrid.mpc.field.prime import running_sums
@@ -37,12 +37,12 @@ UNIT: Final = BASE**DIGITS
 def award(
     mpc: Mpc, batch: BulkBatch, is_buy: Mask, weights: Integers, rule: str
 ) -> Steps[tuple[Price, Shares]]:
-    """Clear a round; open price and volume, and return what each order trades, shared.
+    """Clear a round, open its price and volume, and return each order's shared allocation.
 
     Parameters
     ----------
     mpc, batch, is_buy, weights, rule
-        As of :func:`~veilgrid.analytics.market.auction.clear`.
+        As for :func:`~veilgrid.analytics.market.auction.clear`.
 
     Returns
     -------
@@ -77,14 +77,14 @@ class PendingAllocation:
     rest: Steps[Shares]
 
     def price(self, volume: int) -> Price:
-        """Return what is public once the volume is."""
+        """Return the public outcome, given the opened volume."""
         return Price(self.rule, self.low, self.high, volume)
 
 
 def start_allocation(
     mpc: Mpc, batch: BulkBatch, is_buy: Mask, weights: Integers, rule: str
 ) -> Steps[PendingAllocation]:
-    """Find the price and the volume; :attr:`Awarding.rest` completes the allocation."""
+    """Find the price and the volume; :attr:`PendingAllocation.rest` completes the allocation."""
     point = yield from search(mpc, batch, is_buy, weights)
     low, high = tick_of(point.low), tick_of(point.high)
     edges = (point.high, point.high) if rule == REDUCTION else (point.low, point.high)
@@ -126,7 +126,7 @@ def _select_inframarginal(
 ) -> Steps[Shares]:
     """Return each order's quantity if buying above the first, or selling below the second edge.
 
-    A price is above if it agrees up to some digit and is larger there: one product an order.
+    A price is higher if it agrees up to some digit and is larger there: one product per order.
     """
     digits = np.arange(RADIX)
     beyond = {
@@ -142,17 +142,14 @@ def _select_inframarginal(
     for level in range(1, len(columns)):
         buying, selling = (point.active[edge[:level]] for edge in edges)
         actives.append(_by_side(buying, selling, is_buy))
-    count, depth = len(is_buy), len(actives)
-    order = np.arange(depth * count).reshape(depth, count).T.reshape(-1)
-    left, right = concatenate(actives)[order], concatenate(columns[1:])[order]
-    rest: Shares = yield from mpc.inner(left, right, depth)
+    rest = yield from sum_of_products(mpc, actives, columns[1:])
     return (total + rest).claim(largest)
 
 
 def _by_side(buying: Shares, selling: Shares, is_buy: Mask) -> Shares:
-    count = len(is_buy)
-    chosen = np.where(is_buy, np.arange(count), count + np.arange(count))
-    return concatenate([buying, selling])[chosen]
+    """Select the shares of each order's side; a vector of one element is broadcast."""
+    data = np.where(is_buy[:, np.newaxis], buying.data, selling.data)
+    return Shares(data, max(buying.bound, selling.bound))
 
 
 def _select_marginal(
@@ -166,9 +163,9 @@ def _select_marginal(
     if last == 0:
         return apply_weights(matches, weights)
     active = point.active[point.low[:last]]
-    product = yield from mpc.multiply(active, matches)
-    found_at: Shares = product.claim(active.bound)
-    return found_at
+    product = yield from sum_of_products(mpc, [active], [matches])
+    marginal: Shares = product.claim(active.bound)
+    return marginal
 
 
 def _totals(quantities: Shares, is_buy: Mask) -> tuple[Shares, Shares]:
@@ -185,12 +182,13 @@ def _minimum(mpc: Mpc, bought: Shares, sold: Shares) -> Steps[Shares]:
 def _serve_in_order(mpc: Mpc, better: Shares, volume: Shares, is_buy: Mask) -> Steps[Shares]:
     """Serve each side in row order, up to the volume of the shorter side."""
     rows = [np.flatnonzero(is_buy), np.flatnonzero(~is_buy)]
-    served = concatenate([better[each] for each in rows if each.size])
+    served = concatenate([better[side_rows] for side_rows in rows if side_rows.size])
     before = concatenate(
         [
-            mpc.wrap(running_sums(better[each].data), better.bound * len(each)) - better[each]
-            for each in rows
-            if each.size
+            mpc.wrap(running_sums(better[side_rows].data), better.bound * len(side_rows))
+            - better[side_rows]
+            for side_rows in rows
+            if side_rows.size
         ]
     )
     room = volume.repeat(len(served)) - before
@@ -233,9 +231,8 @@ def _serve_pro_rata(
     missing = yield from mpc.multiply(is_short, UNIT - part)
     selling = (UNIT - missing).claim(UNIT)
     buying = (part + missing).claim(UNIT)
-    count = len(is_buy)
-    parts = _by_side(buying.repeat(count), selling.repeat(count), is_buy)
-    rationed = yield from mpc.multiply(at, parts)
+    parts = _by_side(buying, selling, is_buy)
+    rationed = yield from sum_of_products(mpc, [at], [parts])
     total: Shares = better * UNIT + rationed
     return total
 
@@ -248,7 +245,7 @@ def _ratio(mpc: Mpc, part: Shares, whole: Shares) -> Steps[Shares]:
         ladder = rest.repeat(BASE - 1) - whole * list(range(1, BASE))
         short = yield from mpc.is_negative(ladder)
         digit = ((BASE - 1) - short.sum(BASE - 1)).claim(BASE)
-        taken = yield from mpc.multiply(digit, whole)
-        rest = (rest - taken).claim(whole.bound)
+        product = yield from mpc.multiply(digit, whole)
+        rest = (rest - product).claim(whole.bound)
         total = total * BASE + digit
     return total.claim(UNIT)

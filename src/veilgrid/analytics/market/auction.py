@@ -14,10 +14,9 @@ from typing import Final
 import numpy as np
 import numpy.typing as npt
 
-from veilgrid.analytics.market.order_shares import CHUNK, read_in_chunks
+from veilgrid.analytics.market.order_shares import read_in_chunks, release_operands, sum_of_products
 from veilgrid.errors import invariant
 from veilgrid.mpc.comparison import Mpc
-from veilgrid.mpc.engine import Engine
 from veilgrid.mpc.field.fields import Words
 from veilgrid.mpc.inputs.batch import BulkBatch
 from veilgrid.mpc.inputs.layout import Integers, Layout, Number, OneHot, Scaled
@@ -31,7 +30,7 @@ PLACE: Final = "place 0"
 UNIFORM: Final = "uniform-price"
 REDUCTION: Final = "trade-reduction"
 REDUCTION_BELOW: Final = 30
-"""With fewer bidders on either side, prices are set by orders that do not trade."""
+"""Trade reduction is the default if either side has fewer bidders than this."""
 
 Mask = npt.NDArray[np.bool_]
 
@@ -135,13 +134,13 @@ def clear(mpc: Mpc, batch: BulkBatch, is_buy: Mask, weights: Integers, rule: str
     Parameters
     ----------
     mpc
-        Engine or plain numbers.
+        The MPC engine, or its cleartext counterpart.
     batch
         Validated orders.
     is_buy : (order,)
-        Public: the side each is on.
+        The public side of each order.
     weights : (order,), >= 0
-        Public, fixed before the round: what each quantity is multiplied by.
+        Public multipliers of the quantities, fixed before the round.
     rule
         :data:`UNIFORM` or :data:`REDUCTION`.
 
@@ -228,7 +227,7 @@ def _select_by_prefix(
             narrowed[prefix] = apply_weights(matches, weights).claim(bound)
         else:
             former = active[prefix[:-1]]
-            product = yield from mpc.multiply(former, matches)
+            product = yield from sum_of_products(mpc, [former], [matches])
             narrowed[prefix] = product.claim(former.bound)
     return narrowed
 
@@ -252,8 +251,7 @@ def _count_by_digit(
         )
         for total, sums in zip(totals.values(), chunk_sums, strict=True):
             total.update({side: total[side] + sums[side] for side in sides})
-        if isinstance(mpc, Engine) and CHUNK <= len(rows) < len(is_buy):
-            yield from mpc.check()  # The engine holds all operands until they are verified.
+        yield from release_operands(mpc, len(is_buy))
     return totals
 
 
@@ -329,11 +327,11 @@ def tick_of(prefix: tuple[int, ...]) -> int:
     return tick
 
 
-# -- what everybody can work out from that ---------------------------------------------------------
+# -- cleartext allocation and payments --- ---------------------------------------------------------
 
 
 def allocate(cleared: Cleared, ticks: Integers, quantities: Integers, is_buy: Mask) -> Integers:
-    """Return what each order trades: (order,), weighted steps.
+    """Return each order's traded quantity: (order,), weighted fixed-point units.
 
     Every bidder can do this for its own order. Those better than the pricing tick trade fully;
     only the tick itself is rationed, in proportion. With trade reduction the longer side is
@@ -408,16 +406,16 @@ def apportion(sizes: Integers, total: int) -> Integers:
 
 
 def payments(traded: Integers, is_buy: Mask, money_per_step: Fraction) -> list[int]:
-    """Return what each order pays (above zero) or is paid, in micro-units; they add up to 0.
+    """Return each order's payment in micro-units, negative if received; the sum is zero.
 
     Parameters
     ----------
     traded : (order,), steps
-        Of each order.
+        The traded quantity of each order.
     is_buy : (order,)
-        The side each is on.
+        The side of each order.
     money_per_step : micro-units
-        The one price.
+        The uniform price.
     """
     above, below = money_per_step.numerator, money_per_step.denominator
     owed = [divmod(quantity * above, below) for quantity in traded.tolist()]

@@ -20,7 +20,7 @@ class Curves:
     Parameters
     ----------
     ticks, quantities : (order,)
-        Prices, and the weighted steps that count.
+        The prices, and the quantities after caps and weights.
     is_buy : (order,)
     rule
         :data:`~veilgrid.analytics.market.auction.UNIFORM` or
@@ -37,35 +37,41 @@ class Curves:
             sides.append(np.cumsum(at))
         self._bought, self._sold = sides
 
-    def price_if(self, rows: Integers, asked: Fraction) -> Fraction | None:
-        """Return the price, in ticks, if these orders of a seller asked ``asked``.
+    def price_if(self, rows: Integers, asked_tick: Fraction) -> Fraction | None:
+        """Return the price, in ticks, if these orders of a seller asked ``asked_tick``.
 
-        None where nobody would trade.
+        The result is None if nobody would trade.
         """
-        own, sizes = self._ticks[rows], self._quantities[rows]
+        own_ticks, sizes = self._ticks[rows], self._quantities[rows]
         moved, demand = int(sizes.sum()), int(self._bought[-1])
 
         def up_to(sums: Integers, tick: int) -> int:
             return int(sums[np.searchsorted(self._prices, tick, side="right")])
 
         def supply(tick: int, *, has_moved: bool) -> int:
-            rest = up_to(self._sold, tick) - int(sizes[own <= tick].sum())
+            rest = up_to(self._sold, tick) - int(sizes[own_ticks <= tick].sum())
             return rest + moved * has_moved
 
         def merged(price: Fraction | int) -> int:
             tick = floor(price)
-            return up_to(self._bought, tick) + supply(tick, has_moved=asked <= price)
+            return up_to(self._bought, tick) + supply(tick, has_moved=asked_tick <= price)
 
         edges = []
         for needed in (demand, demand + 1):
             place = bisect_left(self._prices, needed, key=lambda tick: merged(int(tick)))
             reached = [Fraction(int(tick)) for tick in self._prices[place : place + 1]]
-            edges.append(min([asked, *reached] if merged(asked) >= needed else reached or [asked]))
+            edges.append(
+                min(
+                    [asked_tick, *reached]
+                    if merged(asked_tick) >= needed
+                    else reached or [asked_tick]
+                )
+            )
         low, high = edges
         if self._rule == REDUCTION:
-            sold = supply(ceil(high) - 1, has_moved=asked < high)
+            sold = supply(ceil(high) - 1, has_moved=asked_tick < high)
             return high if min(demand - up_to(self._bought, floor(high)), sold) > 0 else None
         first = ceil(low) - 1 if low == high else floor(low)
         bought = demand - up_to(self._bought, first)
-        sold = supply(floor(low), has_moved=asked <= low)
+        sold = supply(floor(low), has_moved=asked_tick <= low)
         return (low + high) / 2 if min(bought, sold) > 0 else None

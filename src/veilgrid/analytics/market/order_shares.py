@@ -4,13 +4,14 @@ A large batch is :class:`~veilgrid.mpc.inputs.batch.Blockwise`: each pass over i
 shares from the submitted messages. That costs time, but a party stores only the part it works on.
 """
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace
 from typing import Final
 
 import numpy as np
 
 from veilgrid.mpc.comparison import Mpc
+from veilgrid.mpc.engine import Engine
 from veilgrid.mpc.field.fields import Words
 from veilgrid.mpc.inputs.batch import Blockwise, BulkBatch, Mask
 from veilgrid.mpc.inputs.layout import Integers
@@ -67,6 +68,29 @@ def project_by_side(
             sums[index, rows] = projected.data
             bounds[index] = max(bounds[index], projected.bound)
     return [batch.mpc.wrap(data, bound) for data, bound in zip(sums, bounds, strict=True)]
+
+
+def sum_of_products(mpc: Mpc, left: Sequence[Shares], right: Sequence[Shares]) -> Steps[Shares]:
+    """Return ``left[0] * right[0] + left[1] * right[1] + ...`` for each order, chunk by chunk."""
+    count, sums = len(left[0]), []
+    for start in range(0, count, CHUNK):
+        rows = slice(start, start + CHUNK)
+        operands = [
+            mpc.wrap(
+                np.stack([term.data[rows] for term in terms], axis=1).reshape(-1, 2),
+                max(term.bound for term in terms),
+            )
+            for terms in (left, right)
+        ]
+        sums.append((yield from mpc.inner(operands[0], operands[1], len(left))))
+        yield from release_operands(mpc, count)
+    return concatenate(sums)
+
+
+def release_operands(mpc: Mpc, order_count: int) -> Steps[None]:
+    """Verify the pending products of a large market, because their operands are held until then."""
+    if isinstance(mpc, Engine) and order_count > CHUNK:
+        yield from mpc.check()
 
 
 def is_negative_in_chunks(mpc: Mpc, values: Shares) -> Steps[Shares]:

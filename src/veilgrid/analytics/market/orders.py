@@ -17,7 +17,7 @@ STEPS_MAX: Final = 2**40
 ROOM: Final = 16
 """The largest encodable order, as a multiple of the largest quantity after caps."""
 
-ORDERS_USUAL: Final = 256
+ORDERS_AT_FULL_RESOLUTION: Final = 256
 """Number of orders above which the resolution is reduced to keep sums comparable."""
 WEIGHT_STEPS: Final = 1000
 DECIMALS_MAX: Final = 9
@@ -115,7 +115,9 @@ def _step_and_bound(book: OrderBook) -> tuple[Fraction, int]:
         sizes = np.minimum(book.quantities, most)
         tried = replace(book, quantities=sizes, step=max(STEP, most / 2**50))
         largest = ROOM * float(cap_quantities(tried).max(initial=0.0))
-    crowd = Fraction(max(len(book.quantities), ORDERS_USUAL), ORDERS_USUAL)
+    crowd = Fraction(
+        max(len(book.quantities), ORDERS_AT_FULL_RESOLUTION), ORDERS_AT_FULL_RESOLUTION
+    )
     decimals = STEP_DECIMALS
     while Fraction(str(most)) * crowd * Fraction(10) ** decimals >= STEPS_MAX:
         decimals -= 1

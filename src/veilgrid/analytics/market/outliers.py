@@ -23,7 +23,7 @@ CLASSES: Final = 68
 
 DEVIATIONS: Final = 12
 SIDE_MIN: Final = 4
-"""With fewer participants on a side nobody stands out."""
+"""The number of participants on a side from which outliers are detected."""
 
 SAMPLE: Final = 64
 INFLUENCE: Final = 0.02
@@ -89,8 +89,8 @@ def limit_table(count: int) -> tuple[tuple[int, ...], ...]:
 def cap_table(count: int) -> tuple[int, ...]:
     """Return an outlier's cap in side means, by median class."""
     most = _influence(count)
-    usual = (round(USUAL_MULTIPLE * edge(middle - 0.5)) for middle in range(CLASSES + 1))
-    return tuple(min(value, most) for value in usual)
+    typical = (round(USUAL_MULTIPLE * edge(middle - 0.5)) for middle in range(CLASSES + 1))
+    return tuple(min(value, most) for value in typical)
 
 
 def rounding(count: int) -> tuple[int, int]:

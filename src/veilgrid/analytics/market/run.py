@@ -82,7 +82,7 @@ def clear_orders(
     *,
     plain: bool = False,
     screens: bool = True,
-    told: ProgressCallback = no_progress,
+    progress: ProgressCallback = no_progress,
 ) -> MarketRound:
     """Clear the orders on a committee, or in cleartext if ``plain`` is set.
 
@@ -107,7 +107,7 @@ def clear_orders(
     def inputs(rows: Integers) -> Integers:
         return encode(layout, grid.ticks[rows], grid.quantities[rows])
 
-    run = bulk_round(b"market", layout, names, inputs, round_.evaluate, seed=seed, told=told)
+    run = bulk_round(b"market", layout, names, inputs, round_.evaluate, seed=seed, told=progress)
     if len(names) > CHUNK:
         gc.collect()  # The parties form reference cycles, which hold all submitted messages.
     first: RoundOutput = run.told[0]
@@ -172,7 +172,7 @@ def clear_round(
     orders: Orders,
     rule: str = "auto",
     seed: int | None = None,
-    told: ProgressCallback = no_progress,
+    progress: ProgressCallback = no_progress,
 ) -> dict[str, Any]:
     """Clear one round and return the JSON object of ``veilgrid market``."""
     book, grid = orders.book, quantise_orders(orders)
@@ -181,7 +181,9 @@ def clear_round(
         empty = np.zeros(len(grid.ticks), np.int64)
         outcome = MarketRound(_empty_clearing(effective_rule), empty, empty, {})
     else:
-        outcome = clear_orders(grid, book.is_buy, orders.weights, effective_rule, seed, told=told)
+        outcome = clear_orders(
+            grid, book.is_buy, orders.weights, effective_rule, seed, progress=progress
+        )
     return report_of(orders, grid, outcome, effective_rule)
 
 
@@ -302,8 +304,8 @@ def _references(orders: Orders, grid: QuantisedOrders, rule: str) -> dict[str, f
             rows[book.participants[row]].append(row)
     out: dict[str, float | None] = {}
     for name, reference in suspects.items():
-        asked = (Fraction(str(reference)) - grid.lowest) / grid.tick
-        price = curves.price_if(np.array(rows[name], np.int64), asked)
+        reference_tick = (Fraction(str(reference)) - grid.lowest) / grid.tick
+        price = curves.price_if(np.array(rows[name], np.int64), reference_tick)
         out[name] = None if price is None else float(grid.price(price))
     return out
 

@@ -68,7 +68,7 @@ class Groups:
 
     @property
     def of_order(self) -> Integers:
-        """Group of each order: one a participant and side."""
+        """The group of each order; there is one per participant and side."""
         return self._keys[1]
 
     @cached_property
@@ -197,7 +197,7 @@ def _find_cappable(
     return cappable
 
 
-# -- who stands out --------------------------------------------------------------------------------
+# -- outliers ----- --------------------------------------------------------------------------------
 
 
 def _flag_outliers(
@@ -236,7 +236,7 @@ def _flag_outliers(
     listed = np.concatenate([side.groups for side in sides])
     proved = np.flatnonzero(able[listed] >= 0)
     if len(proved):
-        # Proof lets it be large, up to what is proved.
+        # A verified capability permits a large order, up to that capability.
         both = yield from mpc.multiply(spoofs[proved], over[np.searchsorted(known, listed[proved])])
         spoofs = place_at(spoofs, proved, both.claim(1))
     return spoofs, over, caps
@@ -358,7 +358,7 @@ def _apply_caps(
     return replace_part(batch, "digit 0", chosen, spikes.data.reshape(-1, RADIX, 2))
 
 
-# -- who trades with itself ------------------------------------------------------------------------
+# -- wash trades ---------- ------------------------------------------------------------------------
 
 
 def _flag_wash_trades(
@@ -418,7 +418,7 @@ def screen_outcome(
         return mpc.constant([])
     total = totals[sellers].sum()
     above, below = influence_of(len(sellers))
-    # Needed, and more than its share: larger than the larger of the two limits.
+    # A pivotal seller is indispensable and above its share: it exceeds both limits.
     limits = [total * (above * unit), (total * unit - volume) * below]
     more = yield from mpc.where_negative(limits[0] - limits[1], limits[1] - limits[0])
     limit = (limits[0] + more).claim(max(part.bound for part in limits))

@@ -75,14 +75,14 @@ class OrderBook:
 
     @cached_property
     def sizes(self) -> Integers:
-        """Quantities in steps: (order,)."""
+        """The quantities in fixed-point units: (order,)."""
         if self.steps is not None:
             return self.steps
         return np.rint(self.quantities / self.step).astype(np.int64)
 
     @cached_property
     def groups(self) -> Groups:
-        """Who owns which order; public."""
+        """The public grouping of the orders by participant and side."""
         numbers = {name: number for number, name in enumerate(self.names)}
         owners = np.array([numbers[name] for name in self.participants], np.int64)
         known = ~np.isnan(self.capabilities)
@@ -113,9 +113,9 @@ def _side(book: OrderBook, is_buy: bool) -> _Side:
     grouped: dict[str, list[int]] = {}
     for row in np.flatnonzero((book.is_buy == is_buy) & (book.quantities > 0)):
         grouped.setdefault(book.participants[int(row)], []).append(int(row))
-    rows = [np.array(each, np.intp) for each in grouped.values()]
-    totals = np.array([book.quantities[each].sum() for each in rows])
-    capabilities = np.array([book.capabilities[each].max() for each in rows])
+    rows = [np.array(indices, np.intp) for indices in grouped.values()]
+    totals = np.array([book.quantities[indices].sum() for indices in rows])
+    capabilities = np.array([book.capabilities[indices].max() for indices in rows])
     return _Side(list(grouped), rows, totals, capabilities)
 
 
@@ -184,11 +184,11 @@ def find_flags(
     book
         Quantities as sent, before caps.
     price, volume
-        What was cleared; no price where nothing was traded.
+        The clearing result; the price is None if nothing was traded.
     price_without
         For participants of :func:`find_high_sellers`: the price if they had asked the reference.
     draw
-        What the sample of the round was drawn from.
+        The seed of the round's sample of participants.
     is_strict
         Whether orders at the price do not trade: under trade reduction.
     """
@@ -269,7 +269,7 @@ def _flag_withholding(book: OrderBook, price: float | None, is_strict: bool) -> 
 
 
 def _flag_pivotal(book: OrderBook, volume: float) -> list[Flag]:
-    """Return sellers without whom what was traded could not be met."""
+    """Flag the sellers without whom the traded volume could not be supplied."""
     groups = book.groups
     sellers = groups.side(False).tolist()
     whole = sum(book.totals[group] for group in sellers)

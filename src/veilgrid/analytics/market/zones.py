@@ -15,7 +15,7 @@ def zones_of(tree: Tree, cuts: Sequence[int]) -> Integers:
     Parameters
     ----------
     tree
-        Of the network.
+        The network's tree.
     cuts
         Buses below which trade with the rest ends; the k-th begins zone ``k + 1``. The rest is
         zone 0.

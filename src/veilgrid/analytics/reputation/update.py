@@ -40,12 +40,12 @@ def reliabilities_of(
     names: Sequence[str],
     standings: Mapping[str, Reputation],
     settings: TrustSettings,
-    given: Sequence[float | None],
+    initial: Sequence[float | None],
 ) -> list[float]:
     """Return each source's reliability: that of its reputation times the given one."""
     return [
         standings.get(name, Reputation()).reliability(settings.floor) * (1.0 if at is None else at)
-        for name, at in zip(names, given, strict=True)
+        for name, at in zip(names, initial, strict=True)
     ]
 
 

@@ -61,7 +61,7 @@ class TrustSettings:
     cap: float = 0.02
 
     def __post_init__(self) -> None:
-        """Refuse settings under which trust would not be bounded."""
+        """Reject settings under which a source's influence would be unbounded."""
         findings = []
         weights = list(self.tiers.values())
         if not weights or min(weights) <= 0 or max(weights) > RATIO_MAX * min(weights):

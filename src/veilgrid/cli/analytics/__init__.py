@@ -1,1 +1,1 @@
-"""Commands for private analytics and the standing committee."""
+"""Commands for private analytics and the committee service."""

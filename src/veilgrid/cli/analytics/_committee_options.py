@@ -85,13 +85,13 @@ def _entries(
 
 
 def committee_file(
-    given: Mapping[str, Any], questions: Sequence[str], source: tuple[SourceEntry, ...]
+    options: Mapping[str, Any], questions: Sequence[str], source: tuple[SourceEntry, ...]
 ) -> CommitteeFile | QuestionsFile:
     """Return the configuration for one query, or for several that use the options as defaults.
 
     Parameters
     ----------
-    given
+    options
         Option values by name, without the leading dashes.
     questions
         The values of ``--question``, each of the form ``NAME: option=value ...``.
@@ -104,12 +104,14 @@ def committee_file(
         An option is unknown or has an invalid value; all such options are listed.
     """
     if not questions:
-        if given["function"] is None:
+        if options["function"] is None:
             advice = "give it, or use --question to define several queries"
             raise InputError([Finding("--function", "is missing", advice)])
-        if given["function"] != CAPACITY:  # Only a capacity query uses the scenarios.
-            given = {name: given[name] for name in given if name not in ("scenarios", "chances")}
-        return CommitteeFile(format=FORMAT, source=source, **_fields(given, QuestionTable, "--"))
+        if options["function"] != CAPACITY:  # Only a capacity query uses the scenarios.
+            options = {
+                name: options[name] for name in options if name not in ("scenarios", "chances")
+            }
+        return CommitteeFile(format=FORMAT, source=source, **_fields(options, QuestionTable, "--"))
     findings: list[Finding] = []
     queries = []
     for text in questions:
@@ -117,12 +119,12 @@ def committee_file(
         where = f"--question {name.strip()[:40]}"
         try:
             pairs = dict(_parse_pairs(rest, where))
-            function = pairs.get("function", given["function"])
+            function = pairs.get("function", options["function"])
             if function is None:
                 raise InputError([Finding(f"{where}: function", "is missing")])
             shared = {
                 option: value
-                for option, value in given.items()
+                for option, value in options.items()
                 if is_for(_KEYS.get(option, option), function)
             }
             values = shared | pairs | {"name": name.strip()}
@@ -137,24 +139,24 @@ def committee_file(
 def _parse_pairs(text: str, where: str) -> Iterator[tuple[str, Any]]:
     """Yield the ``option=value`` pairs in the text of a ``--question``."""
     try:
-        words = shlex.split(text)
+        tokens = shlex.split(text)
     except ValueError as error:
         raise InputError([Finding(where, str(error), "close the quotes")]) from None
-    for word in words:
-        option, sign, value = word.partition("=")
+    for token in tokens:
+        option, sign, value = token.partition("=")
         if not sign:
             advice = "for example 'load: function=sum every=60'"
             raise InputError(
-                [Finding(where, f"{word[:80]!r} is not of the form option=value", advice)]
+                [Finding(where, f"{token[:80]!r} is not of the form option=value", advice)]
             )
         yield option, value.split(",") if option in ("tiers", "sources") else value
 
 
-def _fields(given: Mapping[str, Any], kind: type[QuestionTable], where: str) -> dict[str, Any]:
+def _fields(options: Mapping[str, Any], kind: type[QuestionTable], where: str) -> dict[str, Any]:
     """Return a query's configuration values, converted from text where necessary."""
     types = {field.name: field.type for field in msgspec.structs.fields(kind)}
     fields, findings = {}, []
-    for option, value in given.items():
+    for option, value in options.items():
         key = _KEYS.get(option, option)
         if key not in types or option in _KEYS.values():
             findings.append(Finding(f"{where}{option[:40]}", "is not an option of a query"))

@@ -23,7 +23,7 @@ _BOUND_NOTES: Final = {
     "counts": "a looser bound that is valid for any fleet size; the exact value supersedes it",
     "saddlepoint": "a guaranteed lower bound; the other values are approximations",
 }
-"""How the certified bound relates to the firm capacity, by method."""
+"""The relation between the certified bound and the firm capacity, by method."""
 
 
 @click.command()

@@ -111,11 +111,11 @@ def _stacks(view: View) -> tuple[list[tuple[str, str, Floats]], list[tuple[str, 
     above: list[tuple[str, str, Floats]] = []
     below: list[tuple[str, str, Floats]] = []
     for kind, name in {**INJECTING, **CONSUMING}.items():
-        own = (
+        of_kind = (
             numbers(devices.loc[devices["kind"] == kind, "p_mw"]).reshape(-1, count)
             * view.units.factor
         )
-        into, out = np.maximum(own, 0.0).sum(axis=0), np.minimum(own, 0.0).sum(axis=0)
+        into, out = np.maximum(of_kind, 0.0).sum(axis=0), np.minimum(of_kind, 0.0).sum(axis=0)
         is_battery = kind == "battery"
         above.append((f"{name} discharge" if is_battery else name, kind, into))
         below.append((f"{name} charge" if is_battery else name, kind, out))
@@ -138,13 +138,19 @@ def _exchange_lines(view: View, exchange: Floats) -> list[dict[str, Any]]:
 
 def _dispatch_message(view: View, exchange: Floats, above: list[tuple[str, str, Floats]]) -> str:
     hours, units = view.day.horizon.hours, view.units
-    own = sum(float(values.sum()) for _, colour, values in above if colour != "exchange") * hours
+    generated = (
+        sum(float(values.sum()) for _, colour, values in above if colour != "exchange") * hours
+    )
     peak = _peak(exchange)
     if exchange[peak] <= NEGLIGIBLE:
-        return f"The feeder never imports; its devices feed in {own:,.1f} {units.energy}"
+        return f"The feeder never imports; its devices feed in {generated:,.1f} {units.energy}"
     bought = float(np.maximum(exchange, 0.0).sum()) * hours
     return (
-        (f"Devices feed in {own:,.1f} {units.energy}, the" if own > NEGLIGIBLE else "The")
+        (
+            f"Devices feed in {generated:,.1f} {units.energy}, the"
+            if generated > NEGLIGIBLE
+            else "The"
+        )
         + f" grid above feeds in {bought:,.1f} {units.energy}; "
         f"import peaks at {exchange[peak]:.2f} {units.power} at {view.clock(peak)}"
     )
@@ -159,7 +165,7 @@ def _peak(values: Floats) -> int:
 
 
 def site_schedule(view: View, schedule: pd.DataFrame) -> Picture:
-    """Draw what each device of a site feeds in and draws, and the site's load."""
+    """Plot the power of each device of a site, and the site's load."""
     ending = f"_{SITE.power.lower()}"
     columns = [name for name in schedule if str(name).endswith(ending)]
     data = []
@@ -180,7 +186,7 @@ def site_schedule(view: View, schedule: pd.DataFrame) -> Picture:
 
 
 def prices(view: View) -> Picture | None:
-    """Draw what energy costs at each bus and interval, with the tariff."""
+    """Plot the locational marginal price at each bus and interval, with the tariff."""
     values = view.by_bus("price") if view.has_plan else None
     if values is None:
         return None
@@ -390,13 +396,13 @@ def batteries(view: View) -> Picture | None:
     stores = [store for site in view.day.sites for store in batteries_of(site)]
     table, count = view.tables.devices, view.day.interval_count
     names = [store.device for store in stores]
-    own = table[table["device"].isin(names)]
-    if len(own) == 0:
+    battery_rows = table[table["device"].isin(names)]
+    if len(battery_rows) == 0:
         return None
     factor = view.units.factor
     scale = view.day.network.base_mva * factor
     first = np.array([[store.initial * scale] for store in stores])
-    energy = np.hstack([first, numbers(own["energy_mwh"]).reshape(-1, count) * factor])
+    energy = np.hstack([first, numbers(battery_rows["energy_mwh"]).reshape(-1, count) * factor])
     sizes = np.array([store.capacity * scale for store in stores])
     share = 100.0 * energy / sizes[:, np.newaxis]
     total, unit = energy.sum(axis=0), view.units.energy

@@ -60,22 +60,22 @@ class _Shape:
         self.bottom[depth] = min(row, self.bottom.get(depth, row))
 
     def room_above(self, other: "_Shape") -> int:
-        """Lowest row > 0 at which ``other`` stands clear above this shape."""
+        """Return the lowest row > 0 at which ``other`` fits above this shape."""
         shared = [self.top[d] + 1 - other.bottom[d] for d in other.bottom if d in self.top]
         return max([1, *shared])
 
     def room_below(self, other: "_Shape") -> int:
-        """Highest row < 0 at which ``other`` stands clear below this shape."""
+        """Return the highest row < 0 at which ``other`` fits below this shape."""
         shared = [self.bottom[d] - 1 - other.top[d] for d in other.top if d in self.bottom]
         return min([-1, *shared])
 
     def add(self, other: "_Shape", row: int) -> None:
-        for bus, own in other.rows.items():
-            self.rows[bus] = own + row
-        for depth, own in other.top.items():
-            self.cover(depth, own + row)
-        for depth, own in other.bottom.items():
-            self.cover(depth, own + row)
+        for bus, relative_row in other.rows.items():
+            self.rows[bus] = relative_row + row
+        for depth, relative_row in other.top.items():
+            self.cover(depth, relative_row + row)
+        for depth, relative_row in other.bottom.items():
+            self.cover(depth, relative_row + row)
 
 
 def place(tree: Tree) -> tuple[Integers, Integers]:
@@ -94,8 +94,8 @@ def place(tree: Tree) -> tuple[Integers, Integers]:
     for bus in tree.order[::-1]:
         for child in children[int(bus)]:
             reach[bus] = max(reach[bus], reach[child])
-    for own in children:
-        own.sort(key=lambda child: (-int(reach[child]), child))
+    for siblings in children:
+        siblings.sort(key=lambda child: (-int(reach[child]), child))
     shapes: dict[int, _Shape] = {}
     for bus in tree.order[::-1]:
         parent = int(tree.parent[bus])
@@ -126,7 +126,7 @@ def _shape(
 
 
 def electrical_distance(tree: Tree) -> Floats:
-    """Impedance between each bus and the substation, (bus,), per-unit."""
+    """Return the impedance between each bus and the substation, (bus,), per-unit."""
     return np.asarray(tree.path @ np.hypot(tree.resistance_pu, tree.reactance_pu))
 
 
@@ -181,8 +181,8 @@ def feeder(view: View) -> Picture | None:
     caption = "Blue is low, red is high. The square is the substation. "
     if _has_limits(network):
         labels = [
-            f"{word} limit {limit:g} pu"
-            for word, limit in zip(("lower", "upper"), common_limits(network), strict=True)
+            f"{label} limit {limit:g} pu"
+            for label, limit in zip(("lower", "upper"), common_limits(network), strict=True)
             if limit is not None
         ]
         caption += f"A ring marks a bus outside {', '.join(labels) or 'its own limits'}. "
@@ -266,7 +266,7 @@ def _has_limits(network: Network) -> bool:
 
 
 def _excess(values: Floats, network: Network) -> Floats:
-    """How far voltages (bus, interval) are beyond their limits; negative inside."""
+    """Return how far voltages (bus, interval) are beyond their limits; negative inside."""
     low, high = network.voltage_limits_pu
     excess = np.full(values.shape, -np.inf)
     if low is not None:
@@ -334,10 +334,10 @@ def _message(view: View, values: Floats, worst: tuple[int, int], is_plan: bool) 
     network = view.day.network
     name = network.buses[bus].name
     where = name if name.lower().startswith("bus") else f"bus {name}"
-    word = "In the plan" if is_plan else "Without coordination"
+    label = "In the plan" if is_plan else "Without coordination"
     extreme = "highest" if values[bus, interval] > network.slack_voltage_pu else "lowest"
     return (
-        f"{word}, the {extreme} voltage is {values[bus, interval]:.3f} pu "
+        f"{label}, the {extreme} voltage is {values[bus, interval]:.3f} pu "
         f"at {where}, {view.clock(interval)}"
     )
 
@@ -367,13 +367,13 @@ def voltage_band(view: View) -> Picture | None:
         data.append(step_line(view, high, name, f"@{colour}", **fill, **group))
     network = view.day.network
     shapes, notes = [], []
-    for limit, word, anchor in (
+    for limit, label, anchor in (
         (common_limits(network)[1], "upper limit", "bottom"),
         (common_limits(network)[0], "lower limit", "top"),
     ):
         if limit is not None:
             shapes.append(level(limit))
-            notes.append(_note(f"{word} {limit:g} pu", limit, anchor))
+            notes.append(_note(f"{label} {limit:g} pu", limit, anchor))
     title = _band_message(plan, before, network, others)
     caption = "Lowest and highest voltage of all buses but the substation, from an AC power flow."
     if not _has_limits(network):
@@ -419,8 +419,8 @@ def _band_message(
 
     if plan is None or before is None:
         known = plan if plan is not None else before
-        word = "Planned voltages" if plan is not None else "Voltages without coordination"
-        return f"{word} range from {span(known)}" if known is not None else ""
+        label = "Planned voltages" if plan is not None else "Voltages without coordination"
+        return f"{label} range from {span(known)}" if known is not None else ""
     if not _has_limits(network):
         return f"Planned voltages range from {span(plan)}; without coordination {span(before)}"
     if outside(plan):

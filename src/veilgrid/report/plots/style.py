@@ -38,11 +38,11 @@ class Picture:
     name
         Its identifier in the page.
     title
-        What it shows, as a sentence.
+        Its finding, as a sentence.
     caption
-        How to read it.
+        An explanation of how to read it.
     figure
-        ``data``, ``layout`` and, for the feeder, what its slider needs.
+        ``data``, ``layout`` and, for the feeder, the data of its slider.
     height : px
     """
 
@@ -91,7 +91,7 @@ class View:
 
     @property
     def are_clocks_changed(self) -> bool:
-        """Whether daylight saving time changes, so that times need their UTC offset."""
+        """True if daylight saving time changes, so that times need their UTC offset."""
         return len(self.times[0]) > len("2016-07-18T21:00:00")
 
     @property
@@ -106,18 +106,18 @@ class View:
 
     @property
     def has_plan(self) -> bool:
-        """Whether the run ended with set-points."""
+        """True if the run produced set-points."""
         return len(self.tables.buses) > 0
 
     def by_bus(self, column: str) -> Floats | None:
-        """Column of ``buses`` as (bus, interval); ``None`` if nothing is known."""
+        """Return a column of ``buses`` as (bus, interval); ``None`` if it is empty."""
         values = numbers(self.tables.buses[column])
         if not np.isfinite(values).any():
             return None
         return values.reshape(len(self.day.network.buses), -1)
 
     def clock(self, interval: int) -> str:
-        """Local time of an interval's start."""
+        """Return the local time of an interval's start."""
         return clock(self.day.horizon, interval)
 
     @property
@@ -127,12 +127,12 @@ class View:
 
 
 def numbers(column: "pd.Series[Any]") -> Floats:
-    """Values of a column; NaN where it is empty."""
+    """Return the values of a column, with NaN where it is empty."""
     return np.asarray(column.to_numpy(dtype=np.float64, na_value=np.nan))
 
 
 def extremes(values: Floats) -> tuple[Floats, Floats]:
-    """Least and greatest value over the first axis; NaN where nothing is known."""
+    """Return the minimum and maximum over the first axis; NaN where all are unknown."""
     known = np.isfinite(values)
     low = np.where(known, values, np.inf).min(axis=0)
     high = np.where(known, values, -np.inf).max(axis=0)
@@ -172,7 +172,7 @@ def packed(values: Floats) -> dict[str, Any]:
 
 
 def thinned(view: View, always: tuple[int, ...] = ()) -> list[int]:
-    """Intervals whose (bus, interval) values go into the page: all of them if they fit."""
+    """Return the intervals whose (bus, interval) values go into the page; all if they fit."""
     count, intervals = len(view.day.network.buses), view.day.interval_count
     room = max(2, CELLS_MAX // count)
     if intervals <= room:

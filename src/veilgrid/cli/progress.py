@@ -1,4 +1,4 @@
-"""Live progress on stderr, and a first Ctrl-C that ends a run with what it reached."""
+"""Live progress on stderr, and a first Ctrl-C that ends a run with its current result."""
 
 import math
 import time
@@ -8,23 +8,23 @@ from contextlib import contextmanager
 from rich.status import Status
 from rich.text import Text
 
-from veilgrid.cli._console import plain_console
+from veilgrid.cli.console import plain_console
 from veilgrid.cli.interrupt import on_first_interrupt
 from veilgrid.coordination.outcome import Interrupted, Progress, ProgressSink
 
 LINE_INTERVAL_S = 5.0
-"""Where stderr is no terminal, a line is printed at most so often."""
+"""The minimum time between two progress lines if stderr is not a terminal."""
 
 
 @contextmanager
 def shown(title: str) -> Iterator[ProgressSink]:
     """Show iterations as they come; Ctrl-C once raises :class:`Interrupted` at the next one."""
     console = plain_console(stderr=True)
-    asked = False
+    is_stop_requested = False
 
     def request_stop() -> None:
-        nonlocal asked
-        asked = True
+        nonlocal is_stop_requested
+        is_stop_requested = True
         console.print("stopping after this iteration; Ctrl-C again to drop the run")
 
     status: Status | None = console.status(Text(title)) if console.is_terminal else None
@@ -42,7 +42,7 @@ def shown(title: str) -> Iterator[ProgressSink]:
         elif time.monotonic() - last > LINE_INTERVAL_S:
             last = time.monotonic()
             console.print(text, highlight=False)
-        if asked:
+        if is_stop_requested:
             raise Interrupted
 
     with on_first_interrupt(request_stop):

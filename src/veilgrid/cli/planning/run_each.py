@@ -37,12 +37,12 @@ def run_each(
     if out is None:
         problem = "writes the results of all feeders into one folder"
         raise InputError([Finding("--each", problem, "name it with --out")])
-    days = _found(names)
+    days = _find_feeders(names)
     reports = _reports_by_feeder(reported, list(days))
     results = DataSet(out, list(days), TABLES, is_resumed=is_resumed)
     feeders = (
-        (name, own, {**asdict(options), "reported": reports.get(name)})
-        for name, own in days.items()
+        (name, paths, {**asdict(options), "reported": reports.get(name)})
+        for name, paths in days.items()
     )
     outcome = _Outcome()
     try:
@@ -52,16 +52,16 @@ def run_each(
         unfinished = [name for name in days if name not in outcome.finished]
         outcome.failed = dict.fromkeys(unfinished, f"not planned: {error}") | outcome.failed
         outcome.exit_code = error.exit_code
-    every = results.days()
-    summary = summary_of_feeders(every, outcome.failed) | {"remarks": outcome.remarks}
+    all_days = results.days()
+    summary = summary_of_feeders(all_days, outcome.failed) | {"remarks": outcome.remarks}
     write_page(out / SUMMARY, json.dumps(summary, indent=1, ensure_ascii=False) + "\n")
     write_page(out / PAGE, render_feeders(out.name, summary))
     if as_json:
         click.echo(json.dumps(summary))
     else:
         _show(summary, out)
-    is_sound = every["is_sound"].eq(True) | (not is_joint(options.scheme))
-    is_wanted = every["status"].eq("converged") & every["is_certified"].eq(True) & is_sound
+    is_sound = all_days["is_sound"].eq(True) | (not is_joint(options.scheme))
+    is_wanted = all_days["status"].eq("converged") & all_days["is_certified"].eq(True) & is_sound
     return outcome.exit_code or (0 if bool(is_wanted.all()) and not outcome.failed else 1)
 
 
@@ -126,13 +126,13 @@ def _reports_by_feeder(path: Path | None, names: Sequence[str]) -> dict[str, dic
         for folder in folders
         if folder.name not in names
     )
-    own = {folder.name: report_files(folder) for folder in folders if folder.name in names}
-    return {name: own.get(name, common) for name in names}
+    by_feeder = {folder.name: report_files(folder) for folder in folders if folder.name in names}
+    return {name: by_feeder.get(name, common) for name in names}
 
 
-def _found(names: Sequence[str]) -> dict[str, dict[str, Path]]:
+def _find_feeders(names: Sequence[str]) -> dict[str, dict[str, Path]]:
     """Return the days of each feeder by its name, or raise the errors of all feeders at once."""
-    found: dict[str, dict[str, Path]] = {}
+    feeders: dict[str, dict[str, Path]] = {}
     findings: list[Finding] = []
     for path in names:
         name = Path(path).resolve().name if Path(path).exists() else path
@@ -141,34 +141,41 @@ def _found(names: Sequence[str]) -> dict[str, dict[str, Path]]:
         except InputError as error:
             findings += error.findings
             continue
-        if name in found:
+        if name in feeders:
             problem = f"is the second feeder that is called {name}"
             findings.append(Finding(path, problem, "give each folder a name of its own"))
-        found[name] = days
+        feeders[name] = days
     if findings:
         raise InputError(findings)
-    return found
+    return feeders
 
 
-def _show(found: Mapping[str, Any], out: Path) -> None:
+def _show(summary: Mapping[str, Any], out: Path) -> None:
     """Print the totals of all feeders."""
-    currency = found["currency"] or ""
+    currency = summary["currency"] or ""
     click.echo(
-        f"{found['feeders']} feeders, {found['days_planned']} of {found['days']} days planned: "
-        f"cost {money(found['cost'], currency)}, planning together saves "
-        f"{money(found['saving'], currency)}; {EXACT_FORECASTS}"
+        f"{summary['feeders']} feeders, "
+        f"{summary['days_planned']} of {summary['days']} days planned: "
+        f"cost {money(summary['cost'], currency)}, planning together saves "
+        f"{money(summary['saving'], currency)}; {EXACT_FORECASTS}"
     )
     for title, rows in (
         (
             "saves most",
             [
-                f"{one['feeder']} {money(one['saving'], one['currency'])}"
-                for one in found["saves_most"]
+                f"{entry['feeder']} {money(entry['saving'], entry['currency'])}"
+                for entry in summary["saves_most"]
             ],
         ),
-        ("limits that bind", [f"{one['feeder']}: {one['limit']}" for one in found["limits"]]),
-        ("without a plan", [f"{one['feeder']} {one['day']}" for one in found["without_plan"]]),
-        ("failed", [one["feeder"] for one in found["failed"]]),
+        (
+            "limits that bind",
+            [f"{entry['feeder']}: {entry['limit']}" for entry in summary["limits"]],
+        ),
+        (
+            "without a plan",
+            [f"{entry['feeder']} {entry['day']}" for entry in summary["without_plan"]],
+        ),
+        ("failed", [entry["feeder"] for entry in summary["failed"]]),
     ):
         if rows:
             more = f" and {len(rows) - 5} more" if len(rows) > 5 else ""

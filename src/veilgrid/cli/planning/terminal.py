@@ -5,18 +5,18 @@ from pathlib import Path
 import click
 from rich.table import Table
 
-from veilgrid.cli._console import plain_console
+from veilgrid.cli.console import plain_console
 from veilgrid.plan.schemes import is_joint, uses_mpc
-from veilgrid.report import text
+from veilgrid.report import check_text, text
 from veilgrid.report.plots.feeder_layout import common_limits
 from veilgrid.report.summary import Summary
 from veilgrid.scenario.scenario import Scenario
 
-_APART = (
-    "processes of this machine, each with its own data alone; `veilgrid init` and `node` run them "
+_IN_PROCESSES = (
+    "processes of this machine, each with only its own data; `veilgrid init` and `node` run them "
     "on machines of several owners"
 )
-_TOGETHER = "one process, so that --seed repeats the run: whoever runs it could see all"
+_IN_ONE_PROCESS = "one process, so that --seed repeats the run: whoever runs it could see all data"
 
 
 def show_day(scenario: Scenario, summary: Summary, where: Path | None) -> None:
@@ -29,7 +29,7 @@ def show_day(scenario: Scenario, summary: Summary, where: Path | None) -> None:
     for fact in _facts(scenario, summary):
         table.add_row(fact.label, fact.value + (f"; {fact.detail}" if fact.detail else ""))
     console.print(table)
-    for line in text.obstacles(summary, scenario.horizon):
+    for line in check_text.obstacles(summary, scenario.horizon):
         console.print(f"  {line}", soft_wrap=True)
     for line in _next_lines(summary, where):
         console.print(line, soft_wrap=True)
@@ -37,33 +37,35 @@ def show_day(scenario: Scenario, summary: Summary, where: Path | None) -> None:
 
 def _facts(scenario: Scenario, summary: Summary) -> list[text.Fact]:
     period = text.period(scenario.horizon)
-    found = text.facts(summary, scenario.currency, period)
+    facts = text.facts(summary, scenario.currency, period)
     if summary["cost"] is not None:
         checks = (
-            text.certificate(summary),
-            text.ac_check(summary, *common_limits(scenario.network)),
+            check_text.certificate(summary),
+            check_text.ac_check(summary, *common_limits(scenario.network)),
         )
-        found += [check for check in checks if check is not None]
+        facts += [check for check in checks if check is not None]
     electrical = summary.get("opened", {}).get("electrical")
     if electrical:
-        found.append(text.Fact(label="The same on shares", value=_on_shares(electrical)))
+        facts.append(
+            text.Fact(label="AC power flow (under MPC)", value=_describe_mpc_power_flow(electrical))
+        )
     if summary["replans"]:
         times = len(summary["replans"])
         value = f"{times} time{'s' if times > 1 else ''}"
-        detail = "the AC power flow refused the first plan; voltages now keep up to "
+        detail = "the first plan failed the AC power flow; voltages now stay up to "
         detail += f"{summary['margin_pu']:.5f} pu from their limits"
-        found.append(text.Fact(label="Planned again", value=value, detail=detail))
-    found.append(text.Fact(label="Who sees what", value=summary["exposed"]))
+        facts.append(text.Fact(label="Planned again", value=value, detail=detail))
+    facts.append(text.Fact(label="Who sees what", value=summary["exposed"]))
     if uses_mpc(summary["scheme"]):
-        by = _APART if summary.get("apart") else _TOGETHER
-        found.append(text.Fact(label="Played by", value=by))
-    return found
+        by = _IN_PROCESSES if summary.get("apart") else _IN_ONE_PROCESS
+        facts.append(text.Fact(label="Execution mode", value=by))
+    return facts
 
 
-def _on_shares(electrical: Summary) -> str:
+def _describe_mpc_power_flow(electrical: Summary) -> str:
     """Describe the result of the AC power flow under MPC."""
     if electrical.get("untried"):
-        return f"not tried, far too much flows at {len(electrical['untried'])} places"
+        return f"not computed: {len(electrical['untried'])} flows are far beyond their range"
     beyond = sum(len(electrical[kind]) for kind in ("low", "high", "over"))
     verdict = "passed" if not beyond else f"{beyond} limits exceeded"
     if electrical["moving"]:
@@ -72,17 +74,17 @@ def _on_shares(electrical: Summary) -> str:
 
 
 def _next_lines(summary: Summary, where: Path | None) -> list[str]:
-    """Say where pictures and tables are, and what could be done next."""
+    """Return the location of the report and suggestions for the next command."""
     scheme = summary["scheme"]
-    lines = [] if where is None else [f"report: {where} (pictures; tables beside it)"]
+    lines = [] if where is None else [f"report: {where} (the tables are in the same folder)"]
     if summary["cost"] is None:
         return lines
     if where is None:
-        lines.append("next: add --out runs/today for schedules, tables and a report with pictures")
+        lines.append("next: add --out runs/today for schedules, tables and a report with charts")
     else:
         lines.append(f"next: veilgrid serve {where.parent} shows what each site does, hour by hour")
     if uses_mpc(scheme):
-        lines.append("next: --scheme exchange plans in seconds, by a coordinator who sees more")
+        lines.append("next: --scheme exchange plans in seconds, but its coordinator sees more")
     elif not is_joint(scheme):
         lines.append("next: --scheme exchange shows what planning together saves, and for whom")
     else:
@@ -91,7 +93,7 @@ def _next_lines(summary: Summary, where: Path | None) -> list[str]:
 
 
 def show_totals(totals: Summary, currency: str) -> None:
-    """Print what several days cost together."""
+    """Print the total cost and saving of several days."""
     days = totals["days"]
     if totals["cost"] is None:
         lacking = [day["scenario"] for day in days if day["cost"] is None]
@@ -105,16 +107,16 @@ def show_totals(totals: Summary, currency: str) -> None:
     )
 
 
-def tell_done(summary: Summary, number: str, currency: str) -> None:
+def show_finished(summary: Summary, number: str, currency: str) -> None:
     """Print on stderr that a scheme has finished, with its result."""
     cost = "no plan" if summary["cost"] is None else f"{summary['cost']:,.2f} {currency}"
-    ends = [f"{found['case']} {found['outcome']}" for found in summary.get("attacks", ())]
-    told = [summary["status"], cost, f"{summary['seconds']:.1f} s", *ends]
-    click.echo(f"{number}, {summary['scheme']}: {', '.join(told)}", err=True)
+    ends = [f"{attack['case']} {attack['outcome']}" for attack in summary.get("attacks", ())]
+    phrases = [summary["status"], cost, f"{summary['seconds']:.1f} s", *ends]
+    click.echo(f"{number}, {summary['scheme']}: {', '.join(phrases)}", err=True)
 
 
 def show_comparison(comparison: Summary) -> None:
-    """Print schemes side by side, then who sees what and how attacks end."""
+    """Print the schemes side by side, then their data exposure and the outcomes of attacks."""
     from veilgrid.cli.attack import show_attacks
 
     currency = comparison["currency"]
@@ -122,17 +124,17 @@ def show_comparison(comparison: Summary) -> None:
     for title in ("scheme", "cost", "saved", "above best", "time", "ended"):
         table.add_column(title, justify="left" if title in ("scheme", "ended") else "right")
 
-    def told(value: float | None, form: str, unit: str = "") -> str:
+    def cell(value: float | None, form: str, unit: str = "") -> str:
         return "-" if value is None else format(value, f"z{form}") + unit
 
     for row in comparison["schemes"]:
         saved = None if row["cost"] is None else round(row["cost_alone"] - row["cost"], 2)
         table.add_row(
             row["scheme"],
-            told(row["cost"], ",.2f"),
-            told(saved, ",.2f"),
-            told(row["gap_percent"], ".4f", " %"),
-            told(row["seconds"], ".1f", " s"),
+            cell(row["cost"], ",.2f"),
+            cell(saved, ",.2f"),
+            cell(row["gap_percent"], ".4f", " %"),
+            cell(row["seconds"], ".1f", " s"),
             row["status"],
         )
     console = plain_console()

@@ -1,0 +1,215 @@
+"""``veilgrid compare``: plan one day under several schemes and attack each of them."""
+
+import json
+from collections.abc import Iterator
+from contextlib import redirect_stderr
+from dataclasses import dataclass
+from io import StringIO
+from pathlib import Path
+
+import click
+
+from veilgrid.cli.planning.single_day import (
+    BEST_EFFORT_HELP,
+    SEED_HELP,
+    check_result_folders,
+    notify,
+    plan_with_progress,
+    write_ledger,
+)
+from veilgrid.cli.planning.terminal import show_comparison, show_finished
+from veilgrid.cli.warnings import tell
+from veilgrid.cli.workers import with_workers
+from veilgrid.coordination.optimality_gap import TURNOVER_MIN
+from veilgrid.errors import Finding, InputError, RunAborted
+from veilgrid.plan.run_options import RunOptions
+from veilgrid.plan.schemes import SCHEMES
+from veilgrid.report.page import render_compare
+from veilgrid.report.results import (
+    RunRecord,
+    write_page,
+    write_run,
+)
+from veilgrid.report.summary import (
+    is_wanted,
+    record_of,
+)
+from veilgrid.runtime.pool import Workers, check_workers, each
+from veilgrid.scenario.folders import open_scenario
+from veilgrid.scenario.scenario import BUNDLED_DAY, Scenario
+from veilgrid.secret import randomness_of
+
+_SETPOINTS_MAX = 10_000
+"""The number of set-points up to which `compare` runs all schemes by default."""
+
+
+@click.command()
+@click.argument("scenario", default=BUNDLED_DAY)
+@click.option(
+    "--schemes",
+    help="Schemes to compare, comma-separated, or `all`. Default: all, except the slowest on a "
+    "large day.",
+)
+@click.option(
+    "--attacks/--no-attacks", "is_attacked", default=True, help="Attack each scheme. Default: yes."
+)
+@click.option("--best-effort", "is_best_effort", is_flag=True, help=BEST_EFFORT_HELP)
+@click.option("--out", type=click.Path(path_type=Path), help="Folder for results and reports.")
+@with_workers
+@click.option("--seed", type=click.IntRange(min=0), help=SEED_HELP)
+@click.option("--json", "as_json", is_flag=True, help="Print one JSON object.")
+def compare(
+    scenario: str,
+    schemes: str | None,
+    is_attacked: bool,
+    is_best_effort: bool,
+    out: Path | None,
+    jobs: int,
+    cluster: str | None,
+    seed: int | None,
+    as_json: bool,
+) -> int:
+    """Plan one SCENARIO under several schemes and compare the results."""
+    workers = Workers(jobs=jobs, cluster=cluster)
+    check_workers(workers)
+    requested = None if schemes is None else _parse_schemes(schemes)
+    opened = open_scenario(scenario, best_effort=is_best_effort)
+    names = requested or _default_schemes(opened)
+    for name in names:
+        RunOptions(scheme=name).check_size(opened)
+    check_result_folders([] if out is None else [out / name for name in names])
+    left_out = [name for name in SCHEMES if name not in names] if requested is None else []
+    _list_skipped(left_out)
+    remarks = tell(opened.remarks)
+    trials = [
+        _Trial(opened, name, seed, is_attacked and name in names, is_best_effort)
+        for name in dict.fromkeys([*names, "central"])
+    ]
+    results: dict[str, _SchemeResult] = {}
+    for name, result in _run_trials(trials, workers):
+        results[name] = result
+        if name in names:
+            count = len(set(results) & set(names))
+            show_finished(result.record.summary, f"{count} of {len(names)}", opened.currency)
+            if out is not None:
+                write_run(out / name, result.record)
+                write_ledger(result.ledger, out / name)
+    rows = [results[name].record.summary for name in names]
+    is_successful = all(results[name].is_wanted for name in names)
+    optimum = results["central"].record.summary["cost"]
+    for row in rows:
+        row["gap_percent"] = _gap_percent(row["cost"], optimum)
+    comparison = {
+        "scenario": opened.name,
+        "currency": opened.currency,
+        "schemes": rows,
+        "left_out": left_out,
+        "remarks": remarks,
+    }
+    if out is not None:
+        write_page(out / "compare.html", render_compare(comparison))
+    if as_json:
+        click.echo(json.dumps(comparison))
+    else:
+        show_comparison(comparison)
+        if out is not None:
+            click.echo(f"report: {out / 'compare.html'}")
+    return 0 if is_successful else 1
+
+
+@dataclass(frozen=True)
+class _Trial:
+    """One scheme to be compared."""
+
+    scenario: Scenario
+    scheme: str
+    seed: int | None
+    is_attacked: bool
+    is_best_effort: bool
+
+
+@dataclass(frozen=True)
+class _SchemeResult:
+    """The result of one scheme."""
+
+    record: RunRecord
+    ledger: bytes
+    is_wanted: bool
+
+
+def _run_trials(trials: list[_Trial], workers: Workers) -> Iterator[tuple[str, _SchemeResult]]:
+    """Yield the result of each scheme as soon as it is ready."""
+    if workers == Workers():
+        yield from ((trial.scheme, _run_trial(trial)) for trial in trials)
+        return
+    for done in each(_run_trial_silently, [(trial.scheme, trial) for trial in trials], workers):
+        if done.result is None:
+            raise RunAborted(f"{done.name}: {done.fault}; nothing was compared")
+        yield done.name, done.result
+
+
+def _run_trial(trial: _Trial) -> _SchemeResult:
+    """Plan a day under one scheme, and attack it if requested."""
+    from veilgrid.cli.attack import attacks_on
+    from veilgrid.deploy.local.sealed import ByProcesses
+
+    scheme, scenario = trial.scheme, trial.scenario
+    randomness = randomness_of(trial.seed)
+    is_apart = SCHEMES[scheme].uses_mpc and trial.seed is None
+    more = {"drive": ByProcesses(tell=notify)} if is_apart else {}
+    options = RunOptions(scheme=scheme, is_best_effort=trial.is_best_effort)
+    plan, summary = plan_with_progress(scenario, options, randomness, **more)
+    if summary["status"] == "aborted":
+        raise RunAborted(f"stopped by Ctrl-C during {scheme}; nothing was compared")
+    if trial.is_attacked:
+        summary["attacks"] = attacks_on(plan, trial.seed)
+    return _SchemeResult(record_of(plan, scenario, summary), plan.ledger, is_wanted(plan))
+
+
+def _run_trial_silently(trial: _Trial) -> _SchemeResult:
+    """Plan without progress output, which parallel workers would interleave."""
+    with redirect_stderr(StringIO()):
+        return _run_trial(trial)
+
+
+def _gap_percent(cost: float | None, optimum: float | None) -> float | None:
+    """Return the gap to the optimum in per cent; ``None`` if it is undefined.
+
+    Below :data:`TURNOVER_MIN` the optimum is no more than rounding.
+    """
+    if cost is None or optimum is None or abs(optimum) < TURNOVER_MIN:
+        return None
+    return 100.0 * (cost - optimum) / abs(optimum)
+
+
+def _parse_schemes(text: str) -> list[str]:
+    """Parse a comma-separated list of schemes, and reject all unknown ones at once."""
+    names = [name.strip() for name in text.split(",") if name.strip()]
+    if names == ["all"]:
+        return list(SCHEMES)
+    names = list(dict.fromkeys(names))
+    unknown = [name for name in names if name not in SCHEMES]
+    if unknown or not names:
+        advice = f"use all, or some of {list(SCHEMES)}"
+        raise InputError(
+            [
+                Finding("--schemes", f"{name or 'nothing'} is no scheme", advice)
+                for name in (unknown or [""])
+            ]
+        )
+    return names
+
+
+def _default_schemes(scenario: Scenario) -> list[str]:
+    """Return all schemes, on a large day without the slow ones."""
+    day = scenario.day()
+    count = sum(len(day.sites[index].linear) for index in day.flexible)
+    return [name for name in SCHEMES if count <= _SETPOINTS_MAX or not SCHEMES[name].slow_because]
+
+
+def _list_skipped(names: list[str]) -> None:
+    """Print on stderr which schemes are skipped, and why."""
+    if names:
+        click.echo("left out on a day of this size; --schemes all runs them too:", err=True)
+    for name in names:
+        click.echo(f"  {name}: {SCHEMES[name].slow_because}", err=True)

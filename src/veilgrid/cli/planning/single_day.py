@@ -1,0 +1,72 @@
+"""The steps of planning one day that ``run`` and ``compare`` share."""
+
+import time
+from pathlib import Path
+from typing import Any
+
+import click
+
+from veilgrid.cli.progress import shown
+from veilgrid.errors import Finding, InputError
+from veilgrid.plan.day_plan import DayPlan
+from veilgrid.plan.run_options import RunOptions
+from veilgrid.plan.schemes import SCHEMES
+from veilgrid.report.results import (
+    LEDGER,
+    check_target,
+)
+from veilgrid.report.summary import (
+    Summary,
+    summary_of,
+)
+from veilgrid.scenario.scenario import Scenario
+from veilgrid.secret import Randomness
+
+SEED_HELP = "Seed of keys, masks and shares, if the scheme has any. Plans do not depend on it."
+
+
+BEST_EFFORT_HELP = "If not every need can be met, minimise the shortfall and report it."
+
+
+def notify(line: str) -> None:
+    click.echo(line, err=True)
+
+
+def check_result_folders(targets: list[Path]) -> None:
+    """Before planning, reject all result folders that could not be written."""
+    findings: dict[Finding, None] = {}
+    for target in targets:
+        try:
+            check_target(target)
+        except InputError as error:
+            findings |= dict.fromkeys(error.findings)
+    if findings:
+        raise InputError(findings)
+
+
+def write_ledger(ledger: bytes, folder: Path) -> None:
+    """Write the export of the day's ledger for `veilgrid verify`."""
+    if ledger:
+        (folder / LEDGER).write_bytes(ledger)
+
+
+def plan_with_progress(
+    scenario: Scenario, options: RunOptions, randomness: Randomness, **more: Any
+) -> tuple[DayPlan, Summary]:
+    """Plan a day while showing progress; ``more`` is passed to ``plan_day``."""
+    scheme = options.scheme
+    if SCHEMES[scheme].uses_mpc:
+        count = len(scenario.network.buses)
+        notify(f"{scenario.name}: {count} sites share their bids with three parties")
+        if "drive" not in more:
+            notify(
+                "with --seed all participants run in one process, so that the run can be repeated"
+            )
+    with shown(f"{scenario.name}, {scheme}") as progress:
+        begin = time.perf_counter()
+        plan, lacking = options.plan(scenario, progress=progress, randomness=randomness, **more)
+        seconds = time.perf_counter() - begin
+    summary = summary_of(plan, scenario, seconds, options.coordination, lacking)
+    if SCHEMES[scheme].uses_mpc:
+        summary["apart"] = "drive" in more
+    return plan, summary
