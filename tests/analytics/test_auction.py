@@ -1,4 +1,4 @@
-"""The double auction against a plain one that sorts orders, and against liars."""
+"""The double auction, against a sorting oracle and against strategic bidders."""
 
 from collections.abc import Callable
 from dataclasses import replace
@@ -96,7 +96,7 @@ def test_the_uniform_price_trades_the_optimum_and_harms_nobody(orders: list[Orde
 
 @given(orders=ORDERS)
 @settings(max_examples=200, deadline=None)
-def test_trade_reduction_harms_nobody_and_sets_the_price_by_who_does_not_trade(
+def test_trade_reduction_harms_nobody_and_takes_its_price_from_an_order_that_does_not_trade(
     orders: list[Order],
 ) -> None:
     cleared, traded = played(orders, REDUCTION)
@@ -118,7 +118,7 @@ def _check_trades(cleared: Cleared, traded: np.ndarray, orders: list[Order]) -> 
 
 @given(orders=ORDERS, place=st.integers(0, 13), tick=st.integers(0, RADIX**2 - 1))
 @settings(max_examples=300, deadline=None)
-def test_under_trade_reduction_no_lie_about_the_price_of_a_single_unit_pays(
+def test_under_trade_reduction_misreporting_the_price_of_a_single_unit_does_not_pay(
     orders: list[Order], place: int, tick: int
 ) -> None:
     """Truth is a best answer: the reason for giving up the marginal trade."""
@@ -175,7 +175,7 @@ def test_a_split_is_exact_and_nobody_gets_more_than_asked(
 
 
 @pytest.mark.parametrize("kind", ["market", "prices", "capacity", "refresh"])
-def test_three_parties_open_what_the_plain_computation_gives(kind: str) -> None:
+def test_three_parties_compute_the_cleartext_result(kind: str) -> None:
     """Intake, check of every input and all rounds, on shares."""
     work = MarketWorkload(kind, 200)
     assert opened(work) == [expected(work)] * 3
@@ -216,13 +216,13 @@ def opened(
 
 @given(orders=ORDERS)
 @settings(max_examples=200, deadline=None)
-def test_the_optimum_that_is_told_is_that_of_a_plain_auction(orders: list[Order]) -> None:
+def test_the_reported_optimum_is_that_of_a_plain_auction(orders: list[Order]) -> None:
     ticks, sizes = (np.array([order[k] for order in orders], np.int64) for k in (0, 1))
     is_buy = np.array([order[2] for order in orders], bool)
     assert optimum(ticks, sizes, is_buy) == best_welfare(orders)
 
 
-def test_trade_reduction_costs_what_the_page_says() -> None:
+def test_trade_reduction_loses_the_documented_share_of_welfare() -> None:
     """By design: an order that does not trade sets the price. The page has 200 markets a row."""
     rows = {count: row_of(count, 60) for count in (2, 10, 29)}
     assert 0.4 < rows[2][0] < 0.65

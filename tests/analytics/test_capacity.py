@@ -100,7 +100,7 @@ def test_capacity_is_the_exact_quantile_to_a_thousandth(
     confidence=st.sampled_from([0.5, 0.8, 0.95, 0.99, 0.9999]),
 )
 @settings(max_examples=60, deadline=None)
-def test_the_certified_figure_never_exceeds_the_exact_quantile(
+def test_the_certified_bound_never_exceeds_the_exact_quantile(
     units: list[int], failures: list[float], shock: float, confidence: float
 ) -> None:
     """What is sold as proved would be an approximation that can break."""
@@ -126,7 +126,7 @@ def test_certified_stays_below_when_failure_probabilities_are_all_different() ->
     assert ours.capacity_kw == pytest.approx(place, abs=1.0)
 
 
-def test_equal_batteries_are_found_to_the_battery() -> None:
+def test_the_capacity_of_equal_batteries_is_exact() -> None:
     """Three of 10 kW that fail once in ten: worked by hand.
 
     P(none) = 0.001, P(at most one) = 0.028, P(at most two) = 0.271.
@@ -138,7 +138,7 @@ def test_equal_batteries_are_found_to_the_battery() -> None:
     assert found(tens, history, 0.7, 10.0).capacity_kw == pytest.approx(30)
 
 
-def test_a_fleet_that_never_fails_is_there() -> None:
+def test_a_fleet_that_never_fails_has_its_installed_capacity() -> None:
     history = FailureModel(np.ones(1), np.zeros((1, 4)))
     ours = found(np.array([1.0, 2.0, 3.0, 4.0]), history, 0.99)
     assert ours.capacity_kw == pytest.approx(10, rel=1e-6)
@@ -151,7 +151,7 @@ def test_the_independent_model_promises_too_much_under_a_common_shock() -> None:
     hit = np.where(np.arange(1000) < 100, 1.0, 0.02)
     common = FailureModel(np.array([0.98, 0.02]), np.stack([alone.failure[0], hit]))
     fives = np.full(1000, 5.0)
-    apart, together = (found(fives, one, 0.99, 5.0) for one in (alone, common))
+    apart, together = (found(fives, model, 0.99, 5.0) for model in (alone, common))
     assert apart.capacity_kw / together.capacity_kw > 1.08
     place, _ = exact(np.ones(1000, int), common, 0.01)
     assert together.capacity_kw == pytest.approx(place * 5)
@@ -193,8 +193,8 @@ def test_changed_devices_replace_their_old_inputs_only() -> None:
         return tally(batch, classes, rows, 60)
 
     every = np.arange(60)
-    kept = sums_of(before, every)
-    refreshed = kept.plus(sums_of(before, changed), -1).plus(sums_of(after, changed))
+    sums = sums_of(before, every)
+    refreshed = sums.plus(sums_of(before, changed), -1).plus(sums_of(after, changed))
     fresh = sums_of(after, every)
     for a, b in zip(refreshed.counts + refreshed.fills, fresh.counts + fresh.fills, strict=True):
         assert decode(a.data) == decode(b.data)
@@ -213,7 +213,7 @@ def test_a_device_cannot_send_moments_that_contradict_each_other() -> None:
     assert batch.is_counted.tolist() == [True, False, False, False]
 
 
-def test_a_capacity_that_does_not_fit_is_a_finding() -> None:
+def test_a_capacity_that_does_not_fit_is_rejected() -> None:
     with pytest.raises(InputError, match="device 1"):
         bins_of(1.0, 10.0).encode(np.array([4.0, 11.0, np.nan]))
 
@@ -261,7 +261,7 @@ print(found.hexdigest())
 """
 
 
-def test_tables_that_meet_shares_are_the_same_on_every_processor() -> None:
+def test_tables_applied_to_shares_are_the_same_on_every_processor() -> None:
     """A party whose library rounds otherwise would be taken for a cheater."""
     plain = {name: text for name, text in os.environ.items() if name != "GLIBC_TUNABLES"}
     older = plain | {"GLIBC_TUNABLES": "glibc.cpu.hwcaps=-AVX2,-FMA,-AVX2_Usable,-FMA_Usable"}

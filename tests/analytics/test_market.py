@@ -43,14 +43,16 @@ def written(folder: Path, lines: Sequence[Sequence[object]], header: str = HEADE
 
 
 def called(*arguments: object, verb: Any = market) -> dict[str, Any]:
-    done = CliRunner().invoke(verb, [*(str(one) for one in arguments), "--json", "--seed", "1"])
+    done = CliRunner().invoke(
+        verb, [*(str(argument) for argument in arguments), "--json", "--seed", "1"]
+    )
     assert done.exit_code == 0, done.output
-    found: dict[str, Any] = json.loads(done.stdout)
-    return found
+    output: dict[str, Any] = json.loads(done.stdout)
+    return output
 
 
 def refused(*arguments: object, verb: Any = market) -> str:
-    done = CliRunner().invoke(verb, [*(str(one) for one in arguments), "--json"])
+    done = CliRunner().invoke(verb, [*(str(argument) for argument in arguments), "--json"])
     assert done.exit_code == 2, done.output
     assert json.loads(done.stdout)["exit_code"] == 2
     return done.stderr
@@ -190,9 +192,9 @@ def test_on_any_file_the_welfare_is_that_of_the_plain_optimum(
         assert gain >= -report["tick"] * (1 + 1e-6)
 
 
-def test_every_fault_of_a_file_is_named_at_once(tmp_path: Path) -> None:
+def test_all_errors_of_a_file_are_reported_together(tmp_path: Path) -> None:
     lines = [("", "buy", 1, 1), ("b", "by", "x", -1), ("c", "sell", "nan", 2), ("d", "sell", 3)]
-    told = refused(written(tmp_path, lines))
+    errors = refused(written(tmp_path, lines))
     for part in (
         "bids.csv row 2, column participant",
         "bids.csv row 3, column side",
@@ -201,16 +203,16 @@ def test_every_fault_of_a_file_is_named_at_once(tmp_path: Path) -> None:
         "bids.csv row 4, column price",
         "bids.csv row 5",
     ):
-        assert part in told
+        assert part in errors
     assert "column quantity: is missing" in refused(written(tmp_path, [], "participant,side,price"))
     assert "cannot be read" in refused(tmp_path / "nowhere.csv")
 
 
-def test_weights_out_of_range_are_findings(tmp_path: Path) -> None:
+def test_weights_out_of_range_are_rejected(tmp_path: Path) -> None:
     lines = [("a", "buy", 1, 1, 1.5, -2)]
-    told = refused(written(tmp_path, lines, HEADER + ",weight,capability"))
-    assert "column weight" in told
-    assert "column capability" in told
+    errors = refused(written(tmp_path, lines, HEADER + ",weight,capability"))
+    assert "column weight" in errors
+    assert "column capability" in errors
 
 
 def test_weights_lower_quantities_and_leave_prices_alone(tmp_path: Path) -> None:
@@ -251,16 +253,16 @@ def test_labelled_manipulations_are_flagged_and_honest_neighbours_are_not(tmp_pa
         ("withholder", "sell", 12.0, 0.5, 6.0),
         ("boaster", "sell", 15.0, 5.0, 2.0),
     ]
-    found = flagged(plainly(tmp_path, honest + labelled, HEADER + ",capability"))
-    wanted = {
+    flags = flagged(plainly(tmp_path, honest + labelled, HEADER + ",capability"))
+    expected = {
         ("spoofer", "spoof"),
         ("washer", "wash"),
         ("withholder", "withholding"),
         ("boaster", "out-of-capability"),
     }
-    assert wanted <= found
+    assert expected <= flags
     serious = {"spoof", "wash", "withholding", "out-of-capability"}
-    guilty = {name for name, kind in found if kind in serious}
+    guilty = {name for name, kind in flags if kind in serious}
     assert guilty == {"spoofer", "washer", "withholder", "boaster"}
 
 
@@ -290,12 +292,12 @@ def test_a_seller_whose_price_moves_the_market_is_flagged(tmp_path: Path) -> Non
     lines: list[Line] = [(f"b{k}", "buy", 50.0, 1.0) for k in range(10)]
     lines += [(f"s{k}", "sell", 10.0 + k, 1.0) for k in range(7)]
     lines += [("dear", "sell", 48.0, 3.0)]
-    found = flagged(plainly(tmp_path, lines))
-    assert ("dear", "conduct-impact") in found
-    assert ("dear", "outlier") in found
+    flags = flagged(plainly(tmp_path, lines))
+    assert ("dear", "conduct-impact") in flags
+    assert ("dear", "outlier") in flags
 
 
-def test_who_is_needed_to_meet_demand_is_told() -> None:
+def test_a_pivotal_seller_is_flagged() -> None:
     book = OrderBook(
         ["a", *"bcdefghij"],
         np.array([True] + [False] * 9),
@@ -303,12 +305,12 @@ def test_who_is_needed_to_meet_demand_is_told() -> None:
         np.array([10.0, 5.0] + [1.0] * 8),
         np.full(10, np.nan),
     )
-    kinds = {(one.participant, one.kind) for one in find_flags(book, 10.0, 10.0, {})}
+    kinds = {(flag.participant, flag.kind) for flag in find_flags(book, 10.0, 10.0, {})}
     assert ("b", "pivotal") in kinds
     assert ("c", "pivotal") not in kinds
 
 
-def test_caps_bind_only_on_those_who_stand_out_without_proof() -> None:
+def test_caps_bind_only_on_outliers_without_a_verified_capability() -> None:
     sizes = np.array([1.0] * 39 + [60.0])
     names = [str(k) for k in range(40)]
     free = OrderBook(names, np.ones(40, bool), np.ones(40), sizes, np.full(40, np.nan))
@@ -320,9 +322,9 @@ def test_caps_bind_only_on_those_who_stand_out_without_proof() -> None:
     assert cap_quantities(proved)[39] == 50.0
 
 
-def test_payments_that_go_round_are_flagged() -> None:
+def test_payment_cycles_are_flagged() -> None:
     rounds = [("a", "b", 10.0), ("b", "a", 9.8), ("c", "d", 10.0), ("d", "c", 1.0)]
-    assert {one.participant for one in payment_cycles(rounds)} == {"a", "b"}
+    assert {flag.participant for flag in payment_cycles(rounds)} == {"a", "b"}
 
 
 def test_flags_lower_the_next_weight_and_good_rounds_restore_it() -> None:
@@ -372,7 +374,7 @@ def test_trades_beyond_a_rating_are_cleared_again_by_zone(tmp_path: Path) -> Non
 
 
 @pytest.mark.parametrize(("interval", "offset"), [(2, "+02:00"), (3, "+01:00")])
-def test_the_hour_that_comes_twice_is_told_apart(
+def test_the_repeated_hour_of_a_clock_change_is_distinguished(
     tmp_path: Path, interval: int, offset: str
 ) -> None:
     """When clocks go back, the fourth hour of the day is 02:00 once more."""
@@ -386,7 +388,7 @@ def test_the_hour_that_comes_twice_is_told_apart(
     assert f"2025-10-26 02:00:00{offset}: carries the trades" in done.output
 
 
-def test_a_word_that_is_not_known_is_quoted_as_it_was_written(tmp_path: Path) -> None:
+def test_an_unknown_value_is_quoted_as_it_was_written(tmp_path: Path) -> None:
     path = written(tmp_path, [("a", "Kaufen Sie!", 60, 5)])
     assert "is 'Kaufen Sie!', expected buy or sell" in refused(path)
 
@@ -422,7 +424,7 @@ def test_three_batteries_by_hand(tmp_path: Path) -> None:
     assert report["seconds"] > 0
 
 
-def test_a_common_shock_lowers_what_can_be_relied_on(tmp_path: Path) -> None:
+def test_a_common_shock_lowers_the_firm_capacity(tmp_path: Path) -> None:
     lines = [f"d{k},5,0.02,{1.0 if k < 20 else 0.02}" for k in range(200)]
     path = fleet(tmp_path, lines, FLEET + ",storm")
     shocks = tmp_path / "shocks.csv"
@@ -430,16 +432,16 @@ def test_a_common_shock_lowers_what_can_be_relied_on(tmp_path: Path) -> None:
     with_shock = called(path, "--scenarios", shocks, "--out", tmp_path / "out", verb=capacity)
     without = called(path, verb=capacity)
     assert with_shock["capacity_kw"] < 0.95 * without["capacity_kw"]
-    assert [one["scenario"] for one in with_shock["scenarios"]] == ["usual", "storm"]
+    assert [scenario["scenario"] for scenario in with_shock["scenarios"]] == ["usual", "storm"]
     page = (tmp_path / "out" / "report.html").read_text(encoding="utf-8")
     assert "Distribution of the available power" in page
 
 
-def test_faults_of_a_fleet_are_named_at_once(tmp_path: Path) -> None:
+def test_errors_of_a_fleet_are_reported_together(tmp_path: Path) -> None:
     path = fleet(tmp_path, ["a,-1,0.1", "a,5,1.2", ",x,0.5", "b,nan,0.1"], FLEET)
     shocks = tmp_path / "shocks.csv"
     shocks.write_text("scenario,probability\nstorm,0.7\nflood,0.6\n", encoding="utf-8")
-    told = refused(path, "--scenarios", shocks, verb=capacity)
+    errors = refused(path, "--scenarios", shocks, verb=capacity)
     for part in (
         "fleet.csv row 2, column capacity_kw",
         "fleet.csv row 3, column device",
@@ -450,12 +452,12 @@ def test_faults_of_a_fleet_are_named_at_once(tmp_path: Path) -> None:
         "fleet.csv has no column storm",
         "probabilities add up to 1.3",
     ):
-        assert part in told
+        assert part in errors
     assert "--confidence" in refused(path, "--confidence", "1", verb=capacity)
     assert "contains no devices" in refused(fleet(tmp_path, [], FLEET), verb=capacity)
 
 
-def test_a_fleet_of_nothing_has_no_capacity(tmp_path: Path) -> None:
+def test_a_fleet_of_zero_capacities_has_no_firm_capacity(tmp_path: Path) -> None:
     report = called(fleet(tmp_path, ["a,0,0.1", "b,0,0"], FLEET), verb=capacity)
     assert report["mean_kw"] == report["capacity_kw"] == report["certified_kw"] == 0
 

@@ -1,4 +1,4 @@
-"""Several releases cost what an independent library says; neighbours are told apart no better."""
+"""The privacy accountant agrees with an independent library and with an empirical attack."""
 
 import math
 from fractions import Fraction
@@ -59,8 +59,8 @@ def test_mixed_releases_agree_with_dp_accounting() -> None:
     parts = [(300.0, 20, 3), (51.0, 1, 30), (900.0, 77, 2)]
     theirs = peer.identity()
     for sigma, sensitivity, count in parts:
-        one = peer.from_discrete_gaussian_mechanism(sigma, sensitivity=sensitivity)
-        theirs = theirs.compose(one.self_compose(count))
+        single = peer.from_discrete_gaussian_mechanism(sigma, sensitivity=sensitivity)
+        theirs = theirs.compose(single.self_compose(count))
     ours = compose_charges([Charge("gaussian", *part) for part in parts])
     for delta in (1e-4, 1e-6, 1e-8):
         assert ours.epsilon(delta) == pytest.approx(theirs.get_epsilon_for_delta(delta), rel=0.01)
@@ -77,9 +77,9 @@ def test_skellam_loss_is_the_hockey_stick_of_its_distribution(
     other = stats.skellam.pmf(values + sensitivity, variance / 2, variance / 2)
     for epsilon in (0.1, 0.5, 1.0):
         direct = float(np.maximum(truth - math.exp(epsilon) * other, 0).sum())
-        found = skellam_loss(variance, sensitivity).delta(epsilon)
-        assert direct <= found + 1e-12
-        assert found <= direct * 1.02 + 1e-9
+        computed = skellam_loss(variance, sensitivity).delta(epsilon)
+        assert direct <= computed + 1e-12
+        assert computed <= direct * 1.02 + 1e-9
 
 
 def test_skellam_of_two_releases_is_never_below_the_published_bound_by_much() -> None:
@@ -108,7 +108,7 @@ def test_composition_is_the_convolution() -> None:
 
 @pytest.mark.parametrize("kind", ["gaussian", "skellam"])
 @pytest.mark.parametrize(("epsilon", "delta", "count"), [(1.0, 1e-6, 1), (0.5, 1e-7, 96)])
-def test_the_least_noise_keeps_the_promise_and_a_little_less_breaks_it(
+def test_the_least_noise_meets_the_guarantee_and_a_little_less_breaks_it(
     kind: str, epsilon: float, delta: float, count: int
 ) -> None:
     sigma = sigma_for(kind, epsilon, delta, 10, count)
@@ -135,10 +135,10 @@ def test_slack_counts_as_unlimited_loss() -> None:
     assert slack >= 2e-5 > plain
 
 
-def test_promises_that_cannot_be_kept_are_refused_all_at_once() -> None:
+def test_invalid_guarantees_are_rejected_together() -> None:
     with pytest.raises(InputError) as found:
         sigma_for("gaussian", 0.0, 0.7, 1)
-    assert [one.where for one in found.value.findings] == ["--epsilon", "--delta"]
+    assert [finding.where for finding in found.value.findings] == ["--epsilon", "--delta"]
     with pytest.raises(InputError):
         sigma_for("gaussian", math.nan, 1e-6, 1)
 
@@ -155,7 +155,7 @@ def told_apart(truth: Outcomes, other: Outcomes, epsilon: float, delta: float) -
     cells by size and, for floating-point numbers, by the place of their last bit.
     """
     half = truth.size // 2
-    cells = [_cells(one) for one in (truth, other)]
+    cells = [_cells(sample) for sample in (truth, other)]
     for a, b in (cells, cells[::-1]):
         keys = np.unique(np.concatenate([a[:half], b[:half]]))
         counts = [np.bincount(np.searchsorted(keys, x[:half]), minlength=keys.size) for x in (a, b)]
@@ -194,24 +194,24 @@ RELEASES = {"gaussian": gaussian_release, "skellam": skellam_release}
 
 
 @pytest.mark.parametrize("kind", ["gaussian", "skellam"])
-def test_neighbours_are_not_told_apart_beyond_epsilon(
+def test_neighbours_are_not_distinguishable_beyond_epsilon(
     kind: str,
 ) -> None:
     """Half a million releases of each of two neighbours, and the best event found on them."""
     sigma = sigma_for(kind, EPSILON, DELTA, SENSITIVITY)
-    drawn = [RELEASES[kind](sigma, value, seed) for value, seed in ((0, 1), (SENSITIVITY, 2))]
-    assert not told_apart(drawn[0], drawn[1], EPSILON, DELTA)
+    samples = [RELEASES[kind](sigma, value, seed) for value, seed in ((0, 1), (SENSITIVITY, 2))]
+    assert not told_apart(samples[0], samples[1], EPSILON, DELTA)
 
 
 @pytest.mark.parametrize("kind", ["gaussian", "skellam"])
-def test_half_of_the_noise_is_found_out(kind: str) -> None:
+def test_half_of_the_noise_is_detected(kind: str) -> None:
     """The same test must see what a wrong calibration would give away."""
     sigma = sigma_for(kind, EPSILON, DELTA, SENSITIVITY) / 2
-    drawn = [RELEASES[kind](sigma, value, seed) for value, seed in ((0, 3), (SENSITIVITY, 4))]
-    assert told_apart(drawn[0], drawn[1], EPSILON, DELTA)
+    samples = [RELEASES[kind](sigma, value, seed) for value, seed in ((0, 3), (SENSITIVITY, 4))]
+    assert told_apart(samples[0], samples[1], EPSILON, DELTA)
 
 
-def test_textbook_laplace_noise_is_found_out_by_its_last_bits() -> None:
+def test_textbook_laplace_noise_is_detected_by_its_last_bits() -> None:
     """Correct on paper, at epsilon 1; in floating point most results show what they hide."""
     generator = np.random.default_rng(5)
 

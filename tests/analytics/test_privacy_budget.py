@@ -1,4 +1,4 @@
-"""The budget ledger never counts less than was computed, whatever is cut off when."""
+"""The budget file never undercounts releases, wherever a crash cuts it off."""
 
 import json
 import os
@@ -40,7 +40,7 @@ def spent(path: Path, day: str = DAY) -> int:
         return ledger.budget.count(day)
 
 
-def test_who_asks_again_gets_the_same_answer_for_nothing(tmp_path: Path) -> None:
+def test_a_repeated_query_gets_the_same_answer_at_no_cost(tmp_path: Path) -> None:
     """A second draw of noise would let the asker average it away."""
     path = tmp_path / "budget"
     assert ask(path, "mean of june", answering("7.25")) == b"7.25"
@@ -50,7 +50,7 @@ def test_who_asks_again_gets_the_same_answer_for_nothing(tmp_path: Path) -> None
     assert b"mean of june" not in path.read_bytes()
 
 
-def test_a_spent_budget_refuses_before_anything_is_computed(tmp_path: Path) -> None:
+def test_a_spent_budget_rejects_before_anything_is_computed(tmp_path: Path) -> None:
     path = tmp_path / "budget"
     large = Charge("gaussian", 42.3, 10)
     with open_budget(path, *LIMITS) as ledger:
@@ -108,7 +108,7 @@ def test_ten_thousand_crashes_never_under_count(memory_path: Path) -> None:
     path, copy = memory_path / "budget", memory_path / "copy" / "budget"
     copy.parent.mkdir()
     computed: list[int] = []
-    told: list[tuple[int, bytes]] = []
+    answers: list[tuple[int, bytes]] = []
 
     def compute(k: int) -> Callable[[], bytes]:
         def answer() -> bytes:
@@ -121,32 +121,32 @@ def test_ten_thousand_crashes_never_under_count(memory_path: Path) -> None:
     with open_budget(path, *LIMITS) as ledger:
         while path.stat().st_size < 10_000 + 400:
             answer, _ = ledger.release(DAY, b"%d" % count, [CHARGE], compute(count))
-            told.append((path.stat().st_size, answer))
+            answers.append((path.stat().st_size, answer))
             count += 1
-    octets = path.read_bytes()
+    content = path.read_bytes()
     start = computed[0]
-    points = list(range(start, len(octets)))
+    points = list(range(start, len(content)))
     assert len(points) >= 9_500
     for place, length in enumerate([*range(start), *points]):
         torn = bytes(37) if place % 3 == 0 and length > 100 else b""
-        copy.write_bytes(octets[:length] + torn)
+        copy.write_bytes(content[:length] + torn)
         with open_budget(copy, *LIMITS) as ledger:
-            _check_after_crash(ledger, length, computed, told)
-    assert len(octets) >= 10_000
+            _check_after_crash(ledger, length, computed, answers)
+    assert len(content) >= 10_000
 
 
 def _check_after_crash(
-    ledger: BudgetFile, length: int, computed: list[int], told: list[tuple[int, bytes]]
+    ledger: BudgetFile, length: int, computed: list[int], answers: list[tuple[int, bytes]]
 ) -> None:
     begun = sum(size <= length for size in computed)
     counted = ledger.budget.count(DAY)
     assert counted >= begun, f"{length=}"
     assert counted <= begun + 1
-    known = [k for k, (size, _) in enumerate(told) if size <= length]
+    known = [k for k, (size, _) in enumerate(answers) if size <= length]
     if known:
         answer, is_repeated = ledger.release(DAY, b"%d" % known[-1], [CHARGE], never)
         assert is_repeated
-        assert answer == told[known[-1]][1]
+        assert answer == answers[known[-1]][1]
 
 
 _KILLED = """
@@ -164,7 +164,7 @@ for k in range(100_000):
 """
 
 
-def test_a_process_killed_at_any_time_leaves_a_ledger_that_counts(tmp_path: Path) -> None:
+def test_a_process_killed_at_any_time_leaves_every_release_charged(tmp_path: Path) -> None:
     path, computed = tmp_path / "budget", 0
     for turn in range(2):
         child = subprocess.Popen(
@@ -209,15 +209,15 @@ def test_two_processes_share_one_budget(tmp_path: Path) -> None:
         )
         for name in "ab"
     ]
-    found = [json.loads(child.communicate(timeout=120)[0]) for child in children]
-    assert found[0]["told"] == found[1]["told"]
-    assert found[0]["own"] + found[1]["own"] == spent(path, "day")
-    assert "refused" in found[0]["told"].values()
+    outputs = [json.loads(child.communicate(timeout=120)[0]) for child in children]
+    assert outputs[0]["told"] == outputs[1]["told"]
+    assert outputs[0]["own"] + outputs[1]["own"] == spent(path, "day")
+    assert "refused" in outputs[0]["told"].values()
     with open_budget(path, *LIMITS) as ledger:
         assert ledger.budget.loss("day").epsilon(1e-6) <= 1.0
 
 
-def test_a_ledger_in_use_is_waited_for_and_then_named(tmp_path: Path) -> None:
+def test_a_locked_budget_file_is_awaited_and_then_reported(tmp_path: Path) -> None:
     path = tmp_path / "budget"
     with open_budget(path, *LIMITS):
         begun = time.monotonic()
@@ -226,7 +226,7 @@ def test_a_ledger_in_use_is_waited_for_and_then_named(tmp_path: Path) -> None:
         assert time.monotonic() - begun >= 0.1
 
 
-def test_terms_are_kept_and_other_files_refused(tmp_path: Path) -> None:
+def test_terms_are_kept_and_other_files_rejected(tmp_path: Path) -> None:
     path = tmp_path / "budget"
     assert ask(path, "q", answering("1")) == b"1"
     with pytest.raises(InputError, match="allows epsilon 1 a day"), open_budget(path, 2.0, 1e-6):

@@ -1,4 +1,4 @@
-"""A running total is published with the error that was printed, by the way with the least."""
+"""A running total has the predicted error and uses the most accurate mechanism."""
 
 import math
 from typing import Any
@@ -49,7 +49,7 @@ def test_the_norm_is_that_of_the_worst_day(block: int) -> None:
     assert worst == pytest.approx(limit)
 
 
-def test_the_factor_wins_where_it_should_and_is_left_where_not() -> None:
+def test_the_factorisation_is_chosen_only_where_it_has_the_least_error() -> None:
     """For a whole day protected on a feed of one day, plain noise on intervals is better."""
     a_slot = plan_feed(PROMISE, 96, 1000, block=1)
     a_day = plan_feed(PROMISE, 96, 1000, block=96)
@@ -77,12 +77,14 @@ def test_published_totals_have_the_error_that_was_printed(way: str) -> None:
                 next(steps)
             opened += stop.value.value
         errors.append(running_totals(plan, np.array(opened)) - truth)
-    found = math.sqrt(float((np.array(errors) ** 2).mean()))
-    assert found == pytest.approx(plan.error, rel=0.35)
+    measured = math.sqrt(float((np.array(errors) ** 2).mean()))
+    assert measured == pytest.approx(plan.error, rel=0.35)
 
 
 @pytest.mark.parametrize(("intervals", "block"), [(96, 96), (96, 1), (480, 96)])
-def test_the_change_by_one_day_is_within_what_the_noise_covers(intervals: int, block: int) -> None:
+def test_the_change_by_one_day_is_within_the_calibrated_sensitivity(
+    intervals: int, block: int
+) -> None:
     """With the rounding on shares that is really done, not with real numbers."""
     generator = np.random.default_rng(3)
     plan = plan_feed(PROMISE, intervals, 900, block=block, way="factor")
@@ -99,13 +101,13 @@ def _worst(plan: Any, matrix: Any, generator: Any, block: int) -> float:
         feed = generator.integers(0, 10**6, plan.intervals).astype(object)
         other = feed.copy()
         other[start : start + block] += 900
-        coarse = [(matrix @ one) * plan.factor // 2**plan.shift for one in (feed, other)]
+        coarse = [(matrix @ series) * plan.factor // 2**plan.shift for series in (feed, other)]
         change = (coarse[1] - coarse[0]).astype(float)
         worst = max(worst, float(change @ change))
     return worst
 
 
-def test_feeds_without_end_are_refused() -> None:
+def test_unbounded_feeds_are_rejected() -> None:
     with pytest.raises(InputError, match="each month"):
         plan_feed(PROMISE, 100_000, 10)
     with pytest.raises(InputError, match="factor, interval, prefix"):

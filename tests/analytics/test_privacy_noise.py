@@ -43,12 +43,12 @@ def p_value(draws: Draws, pmf: Callable[[Draws], npt.NDArray[np.float64]]) -> fl
     rest = draws.size - found[first : last + 1].sum()
     rest_expected = draws.size - expected[first : last + 1].sum()
     observed = np.append(found[first : last + 1], rest)
-    wanted = np.append(expected[first : last + 1], max(rest_expected, 1e-9))
+    expected_counts = np.append(expected[first : last + 1], max(rest_expected, 1e-9))
     if rest_expected < 20:
         observed[-2] += observed[-1]
-        wanted[-2] += wanted[-1]
-        observed, wanted = observed[:-1], wanted[:-1]
-    statistic = float(((observed - wanted) ** 2 / wanted).sum())
+        expected_counts[-2] += expected_counts[-1]
+        observed, expected_counts = observed[:-1], expected_counts[:-1]
+    statistic = float(((observed - expected_counts) ** 2 / expected_counts).sum())
     return float(stats.chi2.sf(statistic, observed.size - 1))
 
 
@@ -85,7 +85,7 @@ def test_the_chi_square_finds_a_slightly_wrong_scale() -> None:
     assert p_value(draws, lambda values: stats.skellam.pmf(values, 4.95, 4.95)) < 1e-6
 
 
-def test_poisson_limits_agree_with_scipy_to_the_last_bit_it_has() -> None:
+def test_poisson_limits_agree_with_scipy_to_its_full_precision() -> None:
     for mean in (Fraction(1, 7), Fraction(3), Fraction(4001, 2)):
         lowest, limits = poisson_limits(mean)
         values = lowest + np.arange(len(limits))
@@ -118,8 +118,8 @@ def test_a_draw_on_a_limit_is_decided_by_further_bits() -> None:
 
 def test_whole_numbers_are_uniform() -> None:
     bits = Bits(SeededRandomness(5))
-    found = np.bincount([bits.below(6) for _ in range(30_000)], minlength=6)
-    assert stats.chisquare(found).pvalue > 1e-4
+    observed = np.bincount([bits.below(6) for _ in range(30_000)], minlength=6)
+    assert stats.chisquare(observed).pvalue > 1e-4
 
 
 def test_no_sampler_computes_with_floating_point() -> None:
@@ -176,7 +176,7 @@ def _opened(plain: Plain, x: Shares) -> list[int]:
     raise AssertionError("plain numbers need no round")
 
 
-def test_variances_that_no_table_holds_are_refused() -> None:
+def test_variances_that_no_table_holds_are_rejected() -> None:
     with pytest.raises(InputError, match="coarser step"):
         poisson_limits(Fraction(10**9))
     with pytest.raises(InputError, match="variance"):

@@ -1,4 +1,4 @@
-"""A private figure: what is planned, what the committee opens, what happens if some cheat."""
+"""A differentially private round: calibration, revealed values and malicious participants."""
 
 import math
 from typing import Any
@@ -36,17 +36,17 @@ PROMISE = Guarantee(1.0, 1e-6)
 def fleet(count: int, upper: int = 10_000) -> tuple[list[PrivateSource], dict[str, int]]:
     generator = np.random.default_rng(7)
     sources = [PrivateSource(f"s{k}", 0, upper, 1 + k % 3) for k in range(count)]
-    values = {one.name: int(generator.integers(0, upper + 1)) for one in sources}
+    values = {source.name: int(generator.integers(0, upper + 1)) for source in sources}
     return sources, values
 
 
 def round_of(question: CalibratedQuery, values: dict[str, int], **changed: Any) -> dict[str, Any]:
     """Let the parties compute in this process; ``changed`` replaces inputs by name."""
-    who = question.who
+    participants = question.who
     names = program.clients_of(question)
     inputs: dict[str, Any] = dict(program.inputs_of(question, values, SeededRandomness(9)))
     inputs.update(changed)
-    committee = Committee.fresh(who.parties, who.degree, b"private", 11)
+    committee = Committee.fresh(participants.parties, participants.degree, b"private", 11)
     ordered = {name: inputs.get(name) for name in names}
     return run_round(program.PrivateRound(question, 2), committee, ordered).result
 
@@ -91,25 +91,25 @@ def test_only_readings_within_their_bounds_count(mode: str) -> None:
     result = round_of(question, values)
     refused = {"s5"} if mode == "local" else {"s3", "s4", "s5"}
     assert set(result["flags"]) == refused
-    kept = {k: min(max(v, 0), 10_000) for k, v in values.items() if k not in refused}
-    assert sorted(result["clients"]) == sorted(kept)
+    clipped = {k: min(max(v, 0), 10_000) for k, v in values.items() if k not in refused}
+    assert sorted(result["clients"]) == sorted(clipped)
     weights = question.weights
-    mass = sum(weights[k] for k in kept)
-    truth = sum(weights[k] * v for k, v in kept.items()) / mass
-    found = decode_answer(question, numbers_of(result), result["clients"])
-    assert abs(found - truth) < 6 * question.plan.noise_sd / mass
+    mass = sum(weights[k] for k in clipped)
+    truth = sum(weights[k] * v for k, v in clipped.items()) / mass
+    estimate = decode_answer(question, numbers_of(result), result["clients"])
+    assert abs(estimate - truth) < 6 * question.plan.noise_sd / mass
 
 
 def test_bins_at_both_ends_count() -> None:
     sources, values = fleet(60)
-    sources = [PrivateSource(one.name, one.lower, one.upper) for one in sources]
+    sources = [PrivateSource(source.name, source.lower, source.upper) for source in sources]
     values |= {"s0": 0, "s1": 10_000, "s2": 10_001}
     question = calibrate("median", sources, Guarantee(9.0, 1e-3), Participants(60))
     result = round_of(question, values)
     assert list(result["flags"]) == ["s2"]
-    found = decode_answer(question, numbers_of(result), result["clients"])
+    estimate = decode_answer(question, numbers_of(result), result["clients"])
     del values["s2"]
-    assert abs(found - np.median(list(values.values()))) < 2500
+    assert abs(estimate - np.median(list(values.values()))) < 2500
 
 
 @pytest.mark.parametrize("mode", MODES)
@@ -122,9 +122,9 @@ def test_a_committee_answers_within_the_noise(mode: str) -> None:
     rejected = [] if mode == "local" else ["s3"]
     assert list(result["flags"]) == rejected
     truth = sum(min(v, 10_000) for name, v in values.items() if name not in rejected)
-    found = decode_answer(question, numbers_of(result), result["clients"])
-    assert abs(found - truth) < 6 * question.plan.noise_sd
-    assert found != truth
+    estimate = decode_answer(question, numbers_of(result), result["clients"])
+    assert abs(estimate - truth) < 6 * question.plan.noise_sd
+    assert estimate != truth
 
 
 def test_a_party_without_noise_is_named_and_the_others_cover_for_it() -> None:
@@ -135,11 +135,11 @@ def test_a_party_without_noise_is_named_and_the_others_cover_for_it() -> None:
     result = round_of(question, values, **{"noise of party 2": None})
     assert result["silent"] == ["2"]
     truth = sum(values.values())
-    found = decode_answer(question, numbers_of(result), result["clients"])
-    assert abs(found - truth) < 6 * question.plan.noise_sd
+    estimate = decode_answer(question, numbers_of(result), result["clients"])
+    assert abs(estimate - truth) < 6 * question.plan.noise_sd
 
 
-def test_without_two_parties_noise_nothing_opens() -> None:
+def test_without_two_parties_noise_nothing_is_revealed() -> None:
     sources, values = fleet(10)
     question = calibrate("sum", sources, PROMISE, Participants(10), mode="parties")
     absent = {"noise of party 1": None, "noise of party 3": None}
@@ -147,7 +147,7 @@ def test_without_two_parties_noise_nothing_opens() -> None:
         round_of(question, values, **absent)
 
 
-def test_noise_beyond_its_bound_is_refused_on_shares() -> None:
+def test_noise_beyond_its_bound_is_rejected_on_shares() -> None:
     """A party cannot push the figure further than honest noise might."""
     sources, values = fleet(10)
     question = calibrate("median", sources, PROMISE, Participants(10), mode="parties")
@@ -207,13 +207,13 @@ def test_each_bin_gets_its_own_noise_of_every_party_and_no_count_of_theirs() -> 
 def test_a_noisy_histogram_gives_the_median(mode: str) -> None:
     """With little noise the answer is within a bin of the truth; weights and bounds count."""
     sources, values = fleet(60)
-    sources = [PrivateSource(one.name, one.lower, one.upper) for one in sources]
+    sources = [PrivateSource(source.name, source.lower, source.upper) for source in sources]
     question = calibrate("median", sources, Guarantee(9.0, 1e-3), Participants(60), mode=mode)
     assert question.plan.charge.count == 2
     result = round_of(question, values)
     assert len(result["numbers"]) == 64
-    found = decode_answer(question, numbers_of(result), result["clients"])
-    assert abs(found - np.median(list(values.values()))) < 2500
+    estimate = decode_answer(question, numbers_of(result), result["clients"])
+    assert abs(estimate - np.median(list(values.values()))) < 2500
 
 
 def test_reading_off_a_histogram_agrees_with_numpy() -> None:
@@ -247,7 +247,7 @@ def test_a_histogram_reading_out_of_its_own_bounds_fails_its_check(low: int, hig
         assert layout.is_valid(np.array(list(sent.values()))).tolist() == [True, is_valid]
 
 
-def test_what_one_device_can_change_is_covered_by_the_charge() -> None:
+def test_the_sensitivity_to_one_device_is_covered_by_the_charge() -> None:
     """Move one device from end to end: in coarse steps never more than was charged."""
     generator = np.random.default_rng(1)
     for _ in range(60):
@@ -280,7 +280,7 @@ def test_local_noise_costs_the_square_root_of_the_fleet() -> None:
     assert sds["devices"] / sds["committee"] == pytest.approx(math.sqrt(1.5), rel=0.05)
 
 
-def test_what_does_not_work_is_refused_with_what_would() -> None:
+def test_unsupported_requests_are_rejected_with_advice() -> None:
     sources, _ = fleet(10)
     with pytest.raises(InputError, match="quantile"):
         calibrate("variance", sources, PROMISE, Participants(10))
@@ -297,6 +297,6 @@ def test_what_does_not_work_is_refused_with_what_would() -> None:
 def test_small_fleets_and_large_errors_are_warned_about() -> None:
     sources, _ = fleet(10)
     question = calibrate("sum", sources, PROMISE, Participants(10))
-    told = " ".join(warnings_of(question.plan, question.who, predict_error(question)))
-    assert "10 devices" in told
-    assert "%" in told
+    warnings = " ".join(warnings_of(question.plan, question.who, predict_error(question)))
+    assert "10 devices" in warnings
+    assert "%" in warnings

@@ -1,4 +1,4 @@
-"""Regions first, then one committee: the same figure as flat, and less to do for the big one."""
+"""Aggregation by region gives the flat result with less work for the main committee."""
 
 import json
 from dataclasses import replace
@@ -43,20 +43,24 @@ def readings() -> Readings:
     return Readings(sources_of(COUNT), tuple(values), regions=REGIONS)
 
 
-def opened(asked: hierarchy.CrossRegionalRound, handed: Any) -> Any:
+def opened(parameters: hierarchy.CrossRegionalRound, handed: Any) -> Any:
     """Run the cross-regional round on plain numbers."""
-    mpc, plan = Plain(), asked.plan()
-    batch = plain_batch(mpc, hierarchy.layout_of(asked), hierarchy.inputs_of(asked, handed))
-    return mpc.run(hierarchy.answer_steps(mpc, batch, asked, plan))
+    mpc, plan = Plain(), parameters.plan()
+    batch = plain_batch(
+        mpc, hierarchy.layout_of(parameters), hierarchy.inputs_of(parameters, handed)
+    )
+    return mpc.run(hierarchy.answer_steps(mpc, batch, parameters, plan))
 
 
-def handed_by(asked: hierarchy.CrossRegionalRound, steps: Any) -> list[dict[str, int]]:
-    plan = asked.plan()
+def handed_by(parameters: hierarchy.CrossRegionalRound, steps: Any) -> list[dict[str, int]]:
+    plan = parameters.plan()
     if not hierarchy.is_summed(plan):
-        return [hierarchy.summarise_histogram(asked, rows, steps) for rows in asked.members]
+        return [
+            hierarchy.summarise_histogram(parameters, rows, steps) for rows in parameters.members
+        ]
     return [
-        hierarchy.summarise_sums(asked, *hierarchy.sums_of(plan, rows, steps))
-        for rows in asked.members
+        hierarchy.summarise_sums(parameters, *hierarchy.sums_of(plan, rows, steps))
+        for rows in parameters.members
     ]
 
 
@@ -68,7 +72,7 @@ def handed_by(asked: hierarchy.CrossRegionalRound, steps: Any) -> list[dict[str,
     split=st.integers(2, 5),
     seed=st.integers(0, 999),
 )
-def test_figures_by_region_are_the_flat_ones(
+def test_results_by_region_are_the_flat_ones(
     function: str, baselines: bool, count: int, split: int, seed: int
 ) -> None:
     """Nothing but a few bits of the spread may be lost where sums of squares are large."""
@@ -82,50 +86,50 @@ def test_figures_by_region_are_the_flat_ones(
         answer_steps(mpc, plain_batch(mpc, plan.layout, plan.encode(values.tolist())), plan)
     )
     members = tuple(tuple(range(first, count, split)) for first in range(split))
-    asked = hierarchy.CrossRegionalRound(
+    parameters = hierarchy.CrossRegionalRound(
         round_=round_, regions=tuple(f"r{k}" for k in range(split)), members=members
     )
     usual = 1.0 if plan.usual is None else plan.usual
     steps = np.rint(values / usual * plan.scale).astype(np.int64)
-    found = opened(asked, handed_by(asked, steps))
-    assert found["numbers"][0] == flat["numbers"][0]
-    one, other = decode_answer(plan, found), decode_answer(plan, flat)
-    assert one.value == pytest.approx(other.value, rel=1e-9, abs=1e-9)
-    assert one.risk_adjusted == pytest.approx(other.risk_adjusted, rel=1e-6, abs=1e-6)
-    assert one.influence == other.influence
+    regional = opened(parameters, handed_by(parameters, steps))
+    assert regional["numbers"][0] == flat["numbers"][0]
+    by_region, other = decode_answer(plan, regional), decode_answer(plan, flat)
+    assert by_region.value == pytest.approx(other.value, rel=1e-9, abs=1e-9)
+    assert by_region.risk_adjusted == pytest.approx(other.risk_adjusted, rel=1e-6, abs=1e-6)
+    assert by_region.influence == other.influence
 
 
-def test_a_gateway_cannot_hand_on_what_its_sources_bounds_do_not_allow() -> None:
+def test_a_gateway_cannot_submit_sums_beyond_its_sources_bounds() -> None:
     """It is left out with its sources; the figure of the others stands."""
     for function in ("mean", "trimmed-mean"):
         round_ = AggregateRound(
             question=AggregateSpec(function=function, method="histogram"), sources=sources_of(9)
         )
         members = ((0, 3, 6), (1, 4, 7), (2, 5, 8))
-        asked = hierarchy.CrossRegionalRound(
+        parameters = hierarchy.CrossRegionalRound(
             round_=round_, regions=("a", "b", "c"), members=members
         )
-        plan = asked.plan()
+        plan = parameters.plan()
         steps = np.rint(np.arange(9) * plan.scale).astype(np.int64)
-        handed = handed_by(asked, steps)
-        without = replace(asked, regions=("a", "c"), members=(members[0], members[2]))
+        handed = handed_by(parameters, steps)
+        without = replace(parameters, regions=("a", "c"), members=(members[0], members[2]))
         right = opened(without, handed_by(without, steps))
         name = "first" if function == "mean" else "part 40"
         for much in (10**9, -(10**9)):
-            lying = [dict(one) for one in handed]
+            lying = [dict(summary) for summary in handed]
             lying[1][name] += much
-            found = opened(asked, lying)
-            assert found["numbers"] == right["numbers"]
-            assert found["flags"] == {"1": "invalid"}
-            assert found["counted"] == [0, 2, 3, 5, 6, 8]
+            output = opened(parameters, lying)
+            assert output["numbers"] == right["numbers"]
+            assert output["flags"] == {"1": "invalid"}
+            assert output["counted"] == [0, 2, 3, 5, 6, 8]
         if function == "trimmed-mean":
             empty = next(k for k in range(64) if handed[1][f"count {k}"] == 0)
             width = int(np.diff(plan.bins)[empty])
-            for told in ({"part": 1}, {"count": 1, "room": width - 1}):
-                lying = [dict(one) for one in handed]
-                for name, more in told.items():
+            for changes in ({"part": 1}, {"count": 1, "room": width - 1}):
+                lying = [dict(summary) for summary in handed]
+                for name, more in changes.items():
                     lying[1][f"{name} {empty}"] += more
-                assert opened(asked, lying)["flags"] == {"1": "invalid"}, told
+                assert opened(parameters, lying)["flags"] == {"1": "invalid"}, changes
 
 
 @pytest.mark.parametrize(
@@ -138,34 +142,34 @@ def test_a_gateway_cannot_hand_on_what_its_sources_bounds_do_not_allow() -> None
         ("committee", "variance"),
     ],
 )
-def test_shares_by_region_give_the_flat_figure_and_cost_the_big_committee_less(
+def test_shares_by_region_give_the_flat_result_and_cost_the_main_committee_less(
     way: str, function: str
 ) -> None:
     """Bad and missing readings are left out where they arise."""
     method = "histogram" if function == "trimmed-mean" else None
     question = AggregateSpec(function=function, method=method)
     flat = aggregate_readings(readings(), question, SETTING).report
-    done, found = aggregate_by_region(readings(), question, SETTING, way)  # type: ignore[arg-type]
-    report, told = done.report, done.report["regions"]
+    done, hierarchy_run = aggregate_by_region(readings(), question, SETTING, way)  # type: ignore[arg-type]
+    report, regions = done.report, done.report["regions"]
     if function == "sum":
         assert report["value"] == pytest.approx(VALUES[KEPT].sum(), abs=1e-5)
     # A histogram has bins of the readings that may come; those that count are the same.
     assert report["value"] == pytest.approx(flat["value"], abs=1e-5)
     assert report["accepted"] == flat["accepted"] == COUNT - 2
-    assert [one["source"] for one in report["rejected"]] == ["s3", "s8"]
+    assert [rejection["source"] for rejection in report["rejected"]] == ["s3", "s8"]
     if function != "trimmed-mean":
-        assert told["cross_bytes"] < flat["bytes"]
-    assert report["bytes"] == told["bytes"] + told["cross_bytes"] == found.octets
-    assert [one["region"] for one in told["each"]] == sorted(set(REGIONS))
-    assert sum(one["accepted"] for one in told["each"]) == COUNT - 2
+        assert regions["cross_bytes"] < flat["bytes"]
+    assert report["bytes"] == regions["bytes"] + regions["cross_bytes"] == hierarchy_run.octets
+    assert [region["region"] for region in regions["each"]] == sorted(set(REGIONS))
+    assert sum(region["accepted"] for region in regions["each"]) == COUNT - 2
     if function == "sum":
-        for one in found.parts:
-            total = VALUES[list(one.rows)].sum()
-            assert one.first / found.plan.scale == pytest.approx(total, abs=1e-5)
-            assert str(one.first) not in json.dumps(report), "no region's sum is told"
+        for part in hierarchy_run.parts:
+            total = VALUES[list(part.rows)].sum()
+            assert part.first / hierarchy_run.plan.scale == pytest.approx(total, abs=1e-5)
+            assert str(part.first) not in json.dumps(report), "no region's sum is told"
 
 
-def test_what_is_no_hierarchy_or_would_show_too_much_is_refused() -> None:
+def test_missing_regions_and_revealing_functions_are_rejected() -> None:
     whole, question = readings(), AggregateSpec(function="sum")
     for wrong, words in (
         (replace(whole, regions=("a",) * COUNT), "at least two"),
@@ -180,7 +184,7 @@ def test_what_is_no_hierarchy_or_would_show_too_much_is_refused() -> None:
         aggregate_by_region(lonely, question, SETTING, "committee")
 
 
-def test_the_verb_takes_regions_and_names_options_that_do_not_go_with_them(
+def test_the_command_takes_regions_and_names_options_that_do_not_go_with_them(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     path = tmp_path / "readings.csv"

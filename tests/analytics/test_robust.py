@@ -1,4 +1,4 @@
-"""Robust figures on shares equal themselves in the clear, and the clear equals NumPy and SciPy."""
+"""Robust statistics on shares equal their cleartext form, which equals NumPy and SciPy."""
 
 from typing import Any
 
@@ -56,8 +56,8 @@ def tail_mean(values: Any, weights: Any, low: float, high: float) -> float:
     x, w = np.asarray(values, float)[order], np.asarray(weights, float)[order]
     ends = np.cumsum(w)
     mass = ends[-1]
-    kept = np.clip(ends, low * mass, high * mass) - np.clip(ends - w, low * mass, high * mass)
-    return float(x @ kept / kept.sum())
+    masses = np.clip(ends, low * mass, high * mass) - np.clip(ends - w, low * mass, high * mass)
+    return float(x @ masses / masses.sum())
 
 
 samples = st.lists(st.integers(LOW, HIGH), min_size=5, max_size=60)
@@ -76,9 +76,9 @@ def test_trimmed_mean_is_within_the_bins_at_the_cuts(
 ) -> None:
     """Only the two bins that a cut goes through are approximate, each by its own weight."""
     weights = np.random.default_rng(seed).integers(1, 4096, len(values))
-    found = mean_of(values, cut, 1 - cut, weights)
+    mean = mean_of(values, cut, 1 - cut, weights)
     right = tail_mean(values, weights, cut, 1 - cut)
-    assert abs(found - right) <= WIDTH
+    assert abs(mean - right) <= WIDTH
     upper = mean_of(values, 1 - cut, 1, weights)
     assert abs(upper - tail_mean(values, weights, 1 - cut, 1)) <= WIDTH
 
@@ -86,8 +86,8 @@ def test_trimmed_mean_is_within_the_bins_at_the_cuts(
 def test_trimmed_mean_of_many_is_close_to_scipy() -> None:
     """With many values the bins at the cuts hardly matter."""
     values = np.random.default_rng(1).gamma(4, 500, 5000).clip(LOW, HIGH).astype(int)
-    found = mean_of(values, 0.1, 0.9)
-    assert found == pytest.approx(stats.trim_mean(values, 0.1), abs=0.001 * HIGH)
+    mean = mean_of(values, 0.1, 0.9)
+    assert mean == pytest.approx(stats.trim_mean(values, 0.1), abs=0.001 * HIGH)
     assert mean_of(values, 0.95, 1) == pytest.approx(np.sort(values)[-250:].mean(), rel=0.005)
 
 
@@ -104,10 +104,10 @@ def test_the_cut_part_of_a_bin_is_taken_on_its_side_of_the_cut(low: float, high:
 def test_quantile_is_in_the_bin_of_the_quantile(values: list[int], level: float) -> None:
     batch, edges = batch_of(values)
     histogram = robust.histogram_of(batch, edges, np.full(len(values), 1000))
-    found = value_of(robust.quantiles_of(Plain(), histogram, [level]))
+    quantile = value_of(robust.quantiles_of(Plain(), histogram, [level]))
     low = np.quantile(values, level, method="inverted_cdf")
     high = np.quantile(values, min(level + 1 / len(values), 1), method="inverted_cdf")
-    assert low - WIDTH <= found <= high + WIDTH
+    assert low - WIDTH <= quantile <= high + WIDTH
 
 
 def test_quantiles_of_many_are_interpolated_in_the_bin() -> None:
@@ -115,8 +115,8 @@ def test_quantiles_of_many_are_interpolated_in_the_bin() -> None:
     batch, edges = batch_of(values)
     histogram = robust.histogram_of(batch, edges, np.ones(len(values), np.int64))
     for level in (0.1, 0.5, 0.9):
-        found = value_of(robust.quantiles_of(Plain(), histogram, [level]))
-        assert found == pytest.approx(np.quantile(values, level), abs=WIDTH / 8)
+        quantile = value_of(robust.quantiles_of(Plain(), histogram, [level]))
+        assert quantile == pytest.approx(np.quantile(values, level), abs=WIDTH / 8)
 
 
 def test_bins_are_fine_where_most_bounds_are() -> None:
@@ -132,16 +132,16 @@ def test_bins_are_fine_where_most_bounds_are() -> None:
     assert ((np.diff(edges) <= 20) & (edges[:-1] < 1000)).sum() >= 50
     values = np.arange(100) * 10
     values[7] = 900_000
-    batch, found = batch_of(values, low=lower, high=upper)
+    batch, bin_edges = batch_of(values, low=lower, high=upper)
     assert batch.is_counted.all()
-    histogram = robust.histogram_of(batch, found, np.ones(100, np.int64))
+    histogram = robust.histogram_of(batch, bin_edges, np.ones(100, np.int64))
     mean = value_of(robust.mean_between(Plain(), histogram, 0, 100))
     assert mean == pytest.approx(values.mean())
 
 
 @settings(max_examples=40, deadline=None)
 @given(values=st.lists(st.integers(-500, 500), min_size=4, max_size=25), data=st.data())
-def test_exact_figures_equal_sorting(values: list[int], data: Any) -> None:
+def test_exact_results_equal_sorting(values: list[int], data: Any) -> None:
     cut = data.draw(st.sampled_from([0.1, 0.2, 0.25]))
     size = len(values)
     weights = data.draw(st.lists(st.integers(1, 50), min_size=size, max_size=size))
@@ -154,8 +154,8 @@ def test_exact_figures_equal_sorting(values: list[int], data: Any) -> None:
     right = tail_mean(values, weights, low / mass, high / mass)
     assert numerator / figure.divisor == pytest.approx(right, abs=1e-9)
     rank = data.draw(st.integers(1, mass))
-    found = mpc.run(mpc.open(mpc.run(robust.exact_quantiles(mpc, x, -500, weights, [rank]))))
-    assert found == [int(np.sort(np.repeat(values, weights))[rank - 1])]
+    quantiles = mpc.run(mpc.open(mpc.run(robust.exact_quantiles(mpc, x, -500, weights, [rank]))))
+    assert quantiles == [int(np.sort(np.repeat(values, weights))[rank - 1])]
     order = np.sort(np.repeat(values, weights))
     winsorised = np.clip(values, order[low], order[high - 1])
     variance = np.average(
@@ -195,7 +195,7 @@ def shared(values: Any, function: Any, n: int = 3) -> list[list[int]]:
 
         runs.append(steps())
     results = lockstep(runs)
-    assert all(one == results[0] for one in results)
+    assert all(result == results[0] for result in results)
     clear = Plain()
     return [results[0], opened(clear, function(clear, plain, edges))]
 
@@ -234,7 +234,7 @@ def test_each_function_on_shares_equals_itself_in_the_clear(n: int, name: str) -
     assert on_shares == clear
 
 
-def test_conduct_tells_the_near_from_the_far() -> None:
+def test_deviation_classes_separate_near_from_far_readings() -> None:
     batch, edges = batch_of(VALUES)
     histogram = robust.histogram_of(batch, edges, np.ones(12, np.int64))
     mpc = Plain()

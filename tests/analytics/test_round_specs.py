@@ -31,7 +31,7 @@ def test_machines_built_from_process_arguments_give_the_same_result() -> None:
     encoded = plan.encode([float(row) for row in range(9)])
     gateways = Gateways(plan.names, silent=(4,))
     rows = gateways.rows(plan.layout)
-    inputs: Any = {name: encoded[own].reshape(-1) for name, own in rows.items()}
+    inputs: Any = {name: encoded[indices].reshape(-1) for name, indices in rows.items()}
     names = list(rows)
     task = portable_program(round_, gateways)
     committee = Committee.fresh(3, 1, b"told", 7)
@@ -40,11 +40,11 @@ def test_machines_built_from_process_arguments_give_the_same_result() -> None:
     keys = {name: signer.verify_key for name, signer in signers.items()}
     machines = {}
     for k, spec in enumerate(specs):
-        octets = msgspec.msgpack.encode(spec.arguments)
-        told: Any = msgspec.msgpack.decode(octets, type=type(spec.arguments))
+        encoded_arguments = msgspec.msgpack.encode(spec.arguments)
+        arguments: Any = msgspec.msgpack.decode(encoded_arguments, type=type(spec.arguments))
         build: Any = build_coordinator if spec.node == COORDINATOR else build_member
         draw = SeededRandomness(k)
-        machines[spec.node] = build(spec.node, told, (), draw, signers[spec.node], keys)
+        machines[spec.node] = build(spec.node, arguments, (), draw, signers[spec.node], keys)
     results = run_machines(machines, codecs={name: Codec(Message) for name in machines})
     apart = _result(results, 0.0, "as told").result
     assert apart == run_round(round_, committee, inputs, gateways=gateways).result

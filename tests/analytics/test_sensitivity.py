@@ -69,11 +69,11 @@ def test_the_trimmed_mean_is_that_of_the_committee(trim: float) -> None:
         with pytest.raises(StopIteration) as opened:
             next(opening)
         expected = opened.value.value[0] / figure.divisor
-        found = trimmed_mean(values.astype(float), weights.astype(float), trim)
-        assert found == pytest.approx(expected, rel=1e-9)
+        mean = trimmed_mean(values.astype(float), weights.astype(float), trim)
+        assert mean == pytest.approx(expected, rel=1e-9)
 
 
-def test_conduct_is_judged_by_robust_deviations() -> None:
+def test_sources_are_classified_by_robust_deviations() -> None:
     values = np.array([9.0, 10.0, 10.5, 11.0, 10.2, 9.8, 14.0, 40.0])
     assert classify_deviations(values, np.ones(8), 1.0).tolist() == [0, 0, 0, 0, 0, 0, 1, 2]
     assert classify_deviations(values, np.ones(8), 100.0).tolist() == [0] * 8
@@ -115,24 +115,24 @@ def test_influence_at_worst_is_found_by_trying() -> None:
     rounds = replace(rounds, tiers=tiers)
     weighting = Weighting(trim=0.0, tiers=1.0, cap=0.5)
     played = replay(rounds, weighting)
-    found = influences(rounds, played, weighting)
-    one = {influence.source: influence for influence in found}["s4"]
+    all_influences = influences(rounds, played, weighting)
+    influence_of_source = {influence.source: influence for influence in all_influences}["s4"]
     shares = played.weights[:, 4]
     away = np.maximum(rounds.values[:, 4], 100 - rounds.values[:, 4]) / 100
-    assert one.worst == pytest.approx(float((shares * away).max()), rel=0.01)
-    assert one.left_out < one.worst
+    assert influence_of_source.worst == pytest.approx(float((shares * away).max()), rel=0.01)
+    assert influence_of_source.left_out < influence_of_source.worst
     trimmed = influences(rounds, played, replace(weighting, trim=0.3))
-    assert trimmed[0].worst < 0.3 * found[0].worst
+    assert trimmed[0].worst < 0.3 * all_influences[0].worst
 
 
-def test_who_could_sway_stop_or_decide_is_warned_about() -> None:
+def test_sources_that_could_shift_block_or_decide_a_result_cause_warnings() -> None:
     rounds, _ = history(count=4, bad=0)
     weighting = Weighting(trim=0.0, tiers=1.0)
     played = replay(rounds, weighting, count_min=4)
-    found = influences(rounds, played, weighting)
-    told = warnings_of(rounds, played, found, weighting, count_min=4, rating=52.0)
-    assert any("would have stopped it" in one for one in told)
-    assert any("decide on which side of 52" in one for one in told)
+    all_influences = influences(rounds, played, weighting)
+    warnings = warnings_of(rounds, played, all_influences, weighting, count_min=4, rating=52.0)
+    assert any("would have stopped it" in warning for warning in warnings)
+    assert any("decide on which side of 52" in warning for warning in warnings)
     many, _ = history(count=40, bad=0)
     calm = replay(many, Weighting())
     assert (
@@ -142,27 +142,27 @@ def test_who_could_sway_stop_or_decide_is_warned_about() -> None:
     spread = replace(rounds, values=np.tile([90.0, 10.0, 20.0, 40.0], (30, 1)))
     median = Weighting(trim=0.45)
     played = replay(spread, median)
-    found = influences(spread, played, median)
-    assert found[0].worst <= 1.0
+    all_influences = influences(spread, played, median)
+    assert all_influences[0].worst <= 1.0
 
 
 def test_sobol_indices_of_a_known_function() -> None:
     """Only trim counts, then trim and cap in a product."""
     choices = weightings(256, 3)
-    trim = np.array([one.trim for one in choices])
-    alone = {one.parameter: one for one in indices(trim * 2 + 1, 3)}
+    trim = np.array([choice.trim for choice in choices])
+    alone = {index.parameter: index for index in indices(trim * 2 + 1, 3)}
     assert alone["trim"].first == pytest.approx(1.0, abs=0.05)
     assert alone["cap"].total == pytest.approx(0.0, abs=0.01)
-    cap = np.array([one.cap for one in choices])
+    cap = np.array([choice.cap for choice in choices])
     centred = (trim - 0.225) * (cap - 0.255)
-    both = {one.parameter: one for one in indices(centred, 3)}
+    both = {index.parameter: index for index in indices(centred, 3)}
     assert both["trim"].total == pytest.approx(1.0, abs=0.1)
     assert abs(both["trim"].first) < 0.1
-    assert [one.parameter for one in indices(np.ones(len(choices)), 3)] == list(RANGES)
-    assert all(one.total == 0 for one in indices(np.ones(len(choices)), 3))
+    assert [index.parameter for index in indices(np.ones(len(choices)), 3)] == list(RANGES)
+    assert all(index.total == 0 for index in indices(np.ones(len(choices)), 3))
 
 
-def test_tuning_finds_the_trim_that_bad_sources_ask_for() -> None:
+def test_tuning_finds_the_trim_that_bad_sources_require() -> None:
     """Without trimming, three of 16 sources shift the mean; the held-out rounds agree."""
     rounds, events = history(length=20)
     # Other sources are bad each round, so that reliability alone cannot help.
@@ -172,7 +172,7 @@ def test_tuning_finds_the_trim_that_bad_sources_ask_for() -> None:
         values[k, [k % 16, (k + 5) % 16, (k + 10) % 16]] += 30
     rounds = replace(rounds, values=np.clip(values, 0, 100))
     default = Weighting(trim=0.0, tiers=1.0, decay=0.8, cap=0.5)
-    tried = [(one, replay(rounds, one)) for one in weightings(8, 1)]
+    tried = [(weighting, replay(rounds, weighting)) for weighting in weightings(8, 1)]
     tuned = tune(rounds, events, tried, (default, replay(rounds, default)))
     assert tuned.is_recommended
     assert tuned.weighting.trim > 0.1
@@ -180,11 +180,11 @@ def test_tuning_finds_the_trim_that_bad_sources_ask_for() -> None:
     assert (tuned.training_rounds, tuned.held_out_rounds) == (14, 6)
 
 
-def test_what_only_looked_better_on_the_past_is_not_recommended() -> None:
+def test_overfitted_parameters_are_not_recommended() -> None:
     """The last rounds are told to have another truth: the choice must not see them."""
     rounds, events = history(length=20)
     default = Weighting(trim=0.3)
-    tried = [(one, replay(rounds, one)) for one in weightings(8, 1)]
+    tried = [(weighting, replay(rounds, weighting)) for weighting in weightings(8, 1)]
     turned = RoundLabels({k: v if k < 14 else 500.0 for k, v in events.truths.items()}, {})
     first = tune(rounds, events, tried, (default, replay(rounds, default)))
     second = tune(rounds, turned, tried, (default, replay(rounds, default)))
@@ -200,9 +200,9 @@ def test_what_only_looked_better_on_the_past_is_not_recommended() -> None:
 
 def test_labelled_bad_sources_give_the_mean_of_the_others() -> None:
     rounds, _ = history(count=4, bad=1, length=6)
-    places, wanted = targets(rounds, RoundLabels({}, {2: frozenset({"s3"}), 4: frozenset({"s3"})}))
+    places, truths = targets(rounds, RoundLabels({}, {2: frozenset({"s3"}), 4: frozenset({"s3"})}))
     assert places.tolist() == [2, 4]
-    assert wanted == pytest.approx(rounds.values[[2, 4], :3].mean(axis=1))
+    assert truths == pytest.approx(rounds.values[[2, 4], :3].mean(axis=1))
     with pytest.raises(InputError, match="at least 5"):
         tune(
             rounds,
@@ -236,26 +236,31 @@ def call(capsys: pytest.CaptureFixture[str], *arguments: object) -> tuple[int, s
     capsys.readouterr()
     with pytest.raises(SystemExit) as ended:
         main([str(argument) for argument in arguments])
-    told = capsys.readouterr()
+    captured = capsys.readouterr()
     assert isinstance(ended.value.code, int)
-    return ended.value.code, told.out, told.err
+    return ended.value.code, captured.out, captured.err
 
 
-def test_the_verb_keeps_its_contract(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_the_command_keeps_its_contract(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     files = write(tmp_path, *history(count=8, length=10))
     arguments = ["sensitivity", files[0], "--events", files[1], "--samples", 8]
     code, out, _ = call(capsys, *arguments, "--json", "--out", tmp_path / "out")
     assert code == 0
-    found = json.loads(out)
-    assert {one["parameter"] for one in found["indices"]} == {"trim", "tiers", "decay", "cap"}
-    assert all({"first", "total"} <= set(one) for one in found["indices"])
-    assert 0 < found["influence_max"] <= 1
-    assert {"trim", "tiers", "decay", "cap", "held_out_error"} <= set(found["tuned"])
-    assert json.loads((tmp_path / "out" / "sensitivity.json").read_text()) == found
+    output = json.loads(out)
+    assert {indice["parameter"] for indice in output["indices"]} == {
+        "trim",
+        "tiers",
+        "decay",
+        "cap",
+    }
+    assert all({"first", "total"} <= set(indice) for indice in output["indices"])
+    assert 0 < output["influence_max"] <= 1
+    assert {"trim", "tiers", "decay", "cap", "held_out_error"} <= set(output["tuned"])
+    assert json.loads((tmp_path / "out" / "sensitivity.json").read_text()) == output
     rows = (tmp_path / "out" / "influence.csv").read_text().splitlines()
     assert len(rows) == 9
     again = json.loads(call(capsys, *arguments, "--json")[1])
-    assert again == found
+    assert again == output
     code, out, _ = call(capsys, *arguments)
     assert code == 0
     assert "influence" in out
@@ -263,7 +268,7 @@ def test_the_verb_keeps_its_contract(tmp_path: Path, capsys: pytest.CaptureFixtu
     assert json.loads(out)["tuned"] is None
 
 
-def test_every_fault_of_both_files_is_named_at_once(
+def test_all_errors_of_both_files_are_reported_together(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     files = write(tmp_path, *history(count=4, length=6))

@@ -1,4 +1,4 @@
-"""Odd input that is nobody's fault: it planned, or refused in words; nothing is overwritten."""
+"""Unusual input is planned or rejected with a message, and nothing is overwritten."""
 
 import json
 import subprocess
@@ -19,9 +19,9 @@ def call(capsys: pytest.CaptureFixture[str], *arguments: object) -> tuple[int, s
     capsys.readouterr()
     with pytest.raises(SystemExit) as ended:
         main([str(argument) for argument in arguments])
-    told = capsys.readouterr()
+    captured = capsys.readouterr()
     assert isinstance(ended.value.code, int)
-    return ended.value.code, told.out, told.err
+    return ended.value.code, captured.out, captured.err
 
 
 @pytest.mark.parametrize(
@@ -38,7 +38,7 @@ def call(capsys: pytest.CaptureFixture[str], *arguments: object) -> tuple[int, s
         ("capacity", __file__),
     ],
 )
-def test_a_negative_seed_is_refused_in_words(capsys, arguments) -> None:
+def test_a_negative_seed_is_rejected_with_a_message(capsys, arguments) -> None:
     """A seed starts a generator, which takes none below zero: a person got a traceback."""
     code, out, err = call(capsys, *arguments, "--seed", -1, "--json")
     assert (code, json.loads(out)["exit_code"]) == (2, 2)
@@ -82,7 +82,7 @@ def test_a_run_with_a_ledger_can_be_run_again_into_its_folder(capsys, tmp_path) 
     assert (tmp_path / "day" / "ledger.json").is_file()
 
 
-def test_a_folder_that_cannot_take_results_is_refused_before_planning(capsys, tmp_path) -> None:
+def test_a_folder_that_cannot_take_results_is_rejected_before_planning(capsys, tmp_path) -> None:
     """A day may take minutes; nobody wants to hear afterwards that its results are lost."""
     target = tmp_path / "papers"
     target.mkdir()
@@ -95,7 +95,7 @@ def test_a_folder_that_cannot_take_results_is_refused_before_planning(capsys, tm
         assert "thesis.tex" in err
 
 
-def test_compare_takes_a_day_on_which_nobody_has_a_choice(capsys, tmp_path) -> None:
+def test_compare_takes_a_day_on_which_no_device_is_flexible(capsys, tmp_path) -> None:
     """Attacks need somebody to attack with; the comparison does not."""
     scenario = replace(open_scenario("six-bus"), devices=())
     folder = save_scenario(scenario, tmp_path / "rigid")
@@ -115,19 +115,25 @@ def test_compare_takes_a_day_on_which_nobody_has_a_choice(capsys, tmp_path) -> N
         ("central", "refusing-site"),
     ],
 )
-def test_attacking_a_day_without_a_plan_tells_which_limits_stand_in_its_way(
+def test_attacking_a_day_without_a_plan_reports_the_infeasible_limits(
     capsys, tmp_path, scheme: str, case: str
 ) -> None:
     """There was a word on stderr and no JSON: whoever reads it could not tell this from a fault."""
     folder = save_scenario(small(2, rating=0.05), tmp_path / "narrow")
     arguments = ("attack", folder, "--case", case, "--scheme", scheme)
     code, out, _ = call(capsys, *arguments, "--json")
-    found = json.loads(out)
+    output = json.loads(out)
     assert code == 1
-    assert (found["outcome"], found["attacker_gain"], found["culprit"]) == ("prevented", 0.0, None)
-    assert (found["case"], found["scheme"]) == (case, scheme)
-    assert found["cost_change_percent"] == 0.0
-    assert {(one["limit"], one["bus"]) for one in found["infeasible"]} == {("rating", "a")}
+    assert (output["outcome"], output["attacker_gain"], output["culprit"]) == (
+        "prevented",
+        0.0,
+        None,
+    )
+    assert (output["case"], output["scheme"]) == (case, scheme)
+    assert output["cost_change_percent"] == 0.0
+    assert {(obstacle["limit"], obstacle["bus"]) for obstacle in output["infeasible"]} == {
+        ("rating", "a")
+    }
     if scheme == "central":
         code, out, _ = call(capsys, *arguments)
         assert code == 1
@@ -147,7 +153,7 @@ def test_a_day_on_which_energy_is_free_can_be_sealed(capsys, tmp_path) -> None:
     assert cost["sealed"] == pytest.approx(cost["central"], rel=1e-4)
 
 
-def test_an_optimum_of_nothing_has_no_share(capsys, tmp_path) -> None:
+def test_a_zero_optimum_has_no_relative_gap(capsys, tmp_path) -> None:
     """Rounding divided by rounding was printed as a gap of many per cent."""
     scenario = open_scenario("six-bus")
     nothing = np.zeros(scenario.horizon.interval_count)
@@ -164,7 +170,7 @@ def test_a_folder_that_is_not_there_is_named_once(capsys, tmp_path) -> None:
     assert err.count(str(missing)) == 1
 
 
-def test_a_path_that_cannot_be_looked_at_is_named_in_words(capsys, tmp_path) -> None:
+def test_a_path_that_cannot_be_accessed_is_reported(capsys, tmp_path) -> None:
     """Like a folder without permission: the system refuses to say whether it is there."""
     odd = tmp_path / ("x" * 300)
     for arguments in (("run", odd), ("compare", odd), ("report", odd), ("run", odd, "six-bus")):
@@ -179,7 +185,7 @@ def test_a_path_that_cannot_be_looked_at_is_named_in_words(capsys, tmp_path) -> 
         assert "converged" not in err
 
 
-def test_a_full_disk_behind_stdout_is_told_in_words() -> None:
+def test_a_full_disk_behind_stdout_is_reported() -> None:
     full = Path("/dev/full")
     if not full.exists():
         pytest.skip("this system has no /dev/full")

@@ -64,15 +64,15 @@ def invoked(*arguments: object) -> tuple[int, dict]:
     """Run the installed command's code; return its exit code and its one JSON object."""
     done = CliRunner().invoke(cli, [str(a) for a in arguments], standalone_mode=False)
     assert done.exception is None or isinstance(done.exception, SystemExit), done.exception
-    found = json.loads(done.stdout)
-    assert isinstance(found, dict)
-    return int(done.return_value), found
+    output = json.loads(done.stdout)
+    assert isinstance(output, dict)
+    return int(done.return_value), output
 
 
-def check(found: dict, expected: dict, *, has_plan: bool) -> None:
+def check(output: dict, expected: dict, *, has_plan: bool) -> None:
     for key, kinds in expected.items():
-        assert key in found, key
-        value = found[key]
+        assert key in output, key
+        value = output[key]
         if isinstance(kinds, dict):
             assert isinstance(value, dict), key
             check(value, kinds, has_plan=has_plan)
@@ -84,15 +84,15 @@ def check(found: dict, expected: dict, *, has_plan: bool) -> None:
             assert isinstance(value, bool) == (kinds is FLAG), (key, value)
 
 
-def check_run(found: dict, *, has_plan: bool = True) -> None:
-    check(found, RUN, has_plan=has_plan)
-    sites = found["settlement"]["sites"]
+def check_run(output: dict, *, has_plan: bool = True) -> None:
+    check(output, RUN, has_plan=has_plan)
+    sites = output["settlement"]["sites"]
     assert bool(sites) == has_plan
     for site in sites:
         check(site, SITE, has_plan=True)
     if not has_plan:
-        assert found["certificate"]["accepted"] is False
-        assert found["ac_check"]["passed"] is False
+        assert output["certificate"]["accepted"] is False
+        assert output["ac_check"]["passed"] is False
 
 
 @pytest.fixture
@@ -123,21 +123,21 @@ def short(monkeypatch: pytest.MonkeyPatch) -> None:
 @pytest.mark.parametrize("scheme", sorted([*COORDINATED, "sealed"]))
 def test_an_infeasible_day_has_every_key(scheme: str, infeasible: Path) -> None:
     """A script reads the same keys, whoever found out that there is no plan."""
-    code, found = invoked("run", infeasible, "--scheme", scheme, "--json")
+    code, output = invoked("run", infeasible, "--scheme", scheme, "--json")
     assert code == 1
-    assert found["status"] == "infeasible"
-    assert found["scheme"] == scheme
-    check_run(found, has_plan=False)
-    assert found["infeasible"]
-    shortfalls = [row["short_by"] for row in found["infeasible"] if row["unit"] == "pu"]
+    assert output["status"] == "infeasible"
+    assert output["scheme"] == scheme
+    check_run(output, has_plan=False)
+    assert output["infeasible"]
+    shortfalls = [row["short_by"] for row in output["infeasible"] if row["unit"] == "pu"]
     assert shortfalls == sorted(shortfalls, reverse=True)
 
 
-def test_a_day_alone_heeds_no_limit_and_says_that_ac_refuses_it(infeasible: Path) -> None:
-    _, found = invoked("run", infeasible, "--scheme", "alone", "--json")
-    assert found["status"] == "converged"
-    check_run(found)
-    assert found["ac_check"]["passed"] is False
+def test_a_day_alone_ignores_limits_and_reports_the_failed_ac_check(infeasible: Path) -> None:
+    _, output = invoked("run", infeasible, "--scheme", "alone", "--json")
+    assert output["status"] == "converged"
+    check_run(output)
+    assert output["ac_check"]["passed"] is False
 
 
 @pytest.mark.usefixtures("short")
@@ -147,11 +147,11 @@ def test_a_run_that_reached_its_iteration_limit_has_every_key(scheme: str, itera
 
     A day whose devices have to choose is coordinated up to three times, each to the limit.
     """
-    code, found = invoked("run", "six-bus", "--scheme", scheme, "--json")
+    code, output = invoked("run", "six-bus", "--scheme", scheme, "--json")
     assert code == 1
-    assert found["status"] == "iteration_limit"
-    assert found["iterations"] == iterations
-    check_run(found)
+    assert output["status"] == "iteration_limit"
+    assert output["iterations"] == iterations
+    check_run(output)
 
 
 @pytest.mark.parametrize("scheme", QUICK)
@@ -160,32 +160,32 @@ def test_several_days_have_every_key_and_totals(
 ) -> None:
     """Totals add up; a day without a plan leaves no total cost but does not stop the others."""
     plain = save_scenario(replace(six_bus_hours(17, 4), name="plain"), tmp_path / "plain")
-    code, found = invoked("run", plain, infeasible, "--scheme", scheme, "--json")
-    one, other = found["days"]
-    check_run(one)
+    code, output = invoked("run", plain, infeasible, "--scheme", scheme, "--json")
+    first, other = output["days"]
+    check_run(first)
     check_run(other, has_plan=scheme == "alone")
-    assert one["status"] == "converged"
+    assert first["status"] == "converged"
     for key in ("iterations", "messages", "bytes", "seconds"):
-        assert found[key] == pytest.approx(one[key] + other[key])
-    assert found["scheme"] == scheme
+        assert output[key] == pytest.approx(first[key] + other[key])
+    assert output["scheme"] == scheme
     if scheme == "alone":
-        assert found["cost"] == pytest.approx(one["cost"] + other["cost"])
+        assert output["cost"] == pytest.approx(first["cost"] + other["cost"])
         return
     assert code == 1
-    assert found["cost"] is None
-    assert found["status"] == "infeasible"
+    assert output["cost"] is None
+    assert output["status"] == "infeasible"
 
 
 def test_bench_dispatch_sets_each_scheme_beside_central() -> None:
     """A reader of the rows finds who was measured, at which size, against whom."""
-    code, found = invoked(
+    code, output = invoked(
         "bench", "dispatch", "--scenario", "six-bus", "--sites", "5,10", "--schemes", "exchange",
         "--json",
     )  # fmt: skip
     assert code == 0
-    assert found["name"] == "dispatch"
-    assert [row["what"] for row in found["rows"]] == ["exchange, 6 sites", "exchange, 11 sites"]
-    for row in found["rows"]:
+    assert output["name"] == "dispatch"
+    assert [row["what"] for row in output["rows"]] == ["exchange, 6 sites", "exchange, 11 sites"]
+    for row in output["rows"]:
         check(row, {"what": TEXT, "unit": TEXT}, has_plan=True)
         check(row, dict.fromkeys(("ours", "peer", "ratio"), NUMBER), has_plan=True)
         assert row["unit"] == "s"
@@ -194,7 +194,7 @@ def test_bench_dispatch_sets_each_scheme_beside_central() -> None:
         assert abs(row["gap"]) <= 1e-4
 
 
-def test_bench_dispatch_refuses_what_it_does_not_know() -> None:
+def test_bench_dispatch_rejects_unknown_arguments() -> None:
     arguments = ["bench", "dispatch", "--sites", "60,many,0", "--schemes", "exchange,majority"]
     done = CliRunner().invoke(cli, arguments, standalone_mode=False)
     assert isinstance(done.exception, InputError)
@@ -210,10 +210,10 @@ def test_compare_has_every_key_for_every_scheme(infeasible: Path, tmp_path: Path
         (save_scenario(small(2, rating=2.0), tmp_path / "small"), PLAIN, True),
         (infeasible, QUICK, False),
     ):
-        _, found = invoked("compare", scenario, "--schemes", ",".join(schemes), "--json")
-        assert [row["scheme"] for row in found["schemes"]] == schemes
-        assert isinstance(found["scenario"], str)
-        for row in found["schemes"]:
+        _, output = invoked("compare", scenario, "--schemes", ",".join(schemes), "--json")
+        assert [row["scheme"] for row in output["schemes"]] == schemes
+        assert isinstance(output["scenario"], str)
+        for row in output["schemes"]:
             known = has_plan or row["scheme"] == "alone"
             check_run(row, has_plan=known)
             check(row, COMPARED, has_plan=has_plan)

@@ -1,4 +1,4 @@
-"""Files with more rows than one round takes are refused before they are read."""
+"""Files with too many rows for one round are rejected before they are parsed."""
 
 from pathlib import Path
 
@@ -16,7 +16,7 @@ from veilgrid.analytics.api import aggregate, capacity, market
         ("market", market, "ORDERS_MAX", "participant,side,price,quantity"),
     ],
 )
-def test_too_many_rows_are_refused_with_the_limit(
+def test_too_many_rows_are_rejected_with_the_limit(
     verb: str,
     module: object,
     name: str,
@@ -29,8 +29,8 @@ def test_too_many_rows_are_refused_with_the_limit(
     path = tmp_path / "table.csv"
     path.write_text(header + "\n" + "nothing that could be read\n" * 4, encoding="utf-8")
     more = ["--function", "sum"] if verb == "aggregate" else []
-    code, _, told = call(capsys, verb, path, *more)
+    code, _, printed = call(capsys, verb, path, *more)
     assert code == 2
-    assert "has 5 lines" in told
-    assert "3" in told
-    assert "split the file" in told
+    assert "has 5 lines" in printed
+    assert "3" in printed
+    assert "split the file" in printed

@@ -29,7 +29,7 @@ def change(file: Path, old: str, new: str) -> None:
 
 @pytest.mark.parametrize("kind", list(BEGINNINGS))
 @pytest.mark.parametrize("day", list(DAYS))
-def test_every_day_has_its_length_and_nothing_to_remark(
+def test_every_day_has_its_length_and_no_warnings(
     kind: str, day: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     code, out, _ = call(capsys, "new", kind, tmp_path / "mine", "--day", day, "--json")
@@ -46,11 +46,11 @@ def test_it_is_planned_at_once_and_planning_together_pays(
     kind: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     call(capsys, "new", kind, tmp_path / "mine", "--day", "2026-05-04")
-    code, out, told = call(capsys, "run", tmp_path / "mine", "--scheme", "central", "--json")
-    found = parsed(out)
-    assert (code, found["status"], told.count("remark")) == (0, "converged", 0)
-    assert found["ac_check"]["passed"]
-    assert found["cost"] < found["cost_alone"]
+    code, out, printed = call(capsys, "run", tmp_path / "mine", "--scheme", "central", "--json")
+    output = parsed(out)
+    assert (code, output["status"], printed.count("remark")) == (0, "converged", 0)
+    assert output["ac_check"]["passed"]
+    assert output["cost"] < output["cost_alone"]
 
 
 def test_every_table_says_what_it_holds(street: Path) -> None:
@@ -101,13 +101,15 @@ def test_quarter_hours_and_another_window_are_two_cells(street: Path) -> None:
         ("buses.csv", "home-6,customer\n", "", "column to_bus", "bus home-6 is not in"),
     ],
 )
-def test_a_slip_is_told_where_it_is(
+def test_a_typo_is_reported_with_its_location(
     street: Path, file: str, old: str, new: str, where: str, problem: str
 ) -> None:
     change(street / file, old, new)
     with pytest.raises(ScenarioError) as caught:
         Scenario.read(street)
-    assert any(where in one.where and problem in one.problem for one in caught.value.findings)
+    assert any(
+        where in finding.where and problem in finding.problem for finding in caught.value.findings
+    )
 
 
 @pytest.mark.parametrize(
@@ -120,13 +122,13 @@ def test_a_slip_is_told_where_it_is(
 def test_bad_options_are_named(
     arguments: list[str], problem: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    code, out, told = call(capsys, "new", "street", tmp_path / "mine", *arguments)
+    code, out, printed = call(capsys, "new", "street", tmp_path / "mine", *arguments)
     assert (code, out) == (2, "")
-    assert problem in told
+    assert problem in printed
     assert not (tmp_path / "mine").exists()
 
 
-def test_a_folder_with_something_in_it_stays(
+def test_a_nonempty_folder_is_not_overwritten(
     street: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     before = (street / "buses.csv").read_bytes()

@@ -1,4 +1,4 @@
-"""A committee's market clears what `veilgrid market` clears, and nobody reads another's award."""
+"""The committee service clears like `veilgrid market` and keeps allocations private."""
 
 import math
 from itertools import combinations
@@ -8,7 +8,7 @@ import msgspec
 import numpy as np
 import pytest
 
-from tests.committee.test_standing_committee import run
+from tests.committee.test_service import run
 from tests.support.standing_committee import Played, Source, agreed_on, parties_of
 from veilgrid.analytics.inputs.orders import read_orders
 from veilgrid.analytics.inputs.table import open_table
@@ -36,12 +36,12 @@ class Trader(Source):
         form = self.agreed.form(self.name)
         assert isinstance(form, wire.OrderForm)
         elements = sharing.elements_of_order(form, *value)
-        said = sharing.submission_of(
+        submission = sharing.submission_of(
             opening.session, self.name, elements, *self.kept[opening.members]
         )
-        about = wire.about_reading(said)
+        about = wire.about_reading(submission)
         return wire.Reading(
-            said, wire.sign_statement(self.agreed.name, wire.READING, self.signer, *about)
+            submission, wire.sign_statement(self.agreed.name, wire.READING, self.signer, *about)
         )
 
     def award(self, figure: dict[str, Any], session: bytes) -> float:
@@ -59,12 +59,12 @@ def cleared(
     """Return each figure, and what each source read of its own award."""
     traders = {name: Trader(agreed, name) for name in agreed.rows}
     figures = run(Played(agreed, intervals, traders))  # type: ignore[arg-type]
-    found = []
+    results = []
     for figure in figures:
         session = agreed.terms.session(figure["round"], [1, 2, 3], 1)
         awards = {name: traders[name].award(figure, session) for name in figure["awards"]}
-        found.append((figure, awards))
-    return found
+        results.append((figure, awards))
+    return results
 
 
 def orders(seed: int, count: int = COUNT) -> dict[str, tuple[float, float]]:
@@ -72,14 +72,14 @@ def orders(seed: int, count: int = COUNT) -> dict[str, tuple[float, float]]:
     rng = np.random.default_rng(seed)
     quantities = rng.integers(1, 5, count) * rng.permutation([1, -1] * (count // 2))
     prices = np.round(rng.normal(100, 20, count) + 15 * np.sign(quantities), 1)
-    drawn = zip(quantities.tolist(), prices.tolist(), strict=True)
-    return {f"meter-{k}": (float(quantity), price) for k, (quantity, price) in enumerate(drawn)}
+    pairs = zip(quantities.tolist(), prices.tolist(), strict=True)
+    return {f"meter-{k}": (float(quantity), price) for k, (quantity, price) in enumerate(pairs)}
 
 
-def by_the_verb(said: dict[str, tuple[float, float]], tmp_path: Any, rule: str) -> dict[str, Any]:
+def by_the_verb(book: dict[str, tuple[float, float]], tmp_path: Any, rule: str) -> dict[str, Any]:
     rows = [
         f"{name},{'buy' if quantity > 0 else 'sell'},{price},{abs(quantity)}"
-        for name, (quantity, price) in said.items()
+        for name, (quantity, price) in book.items()
     ]
     path = tmp_path / "bids.csv"
     path.write_text("\n".join(["participant,side,price,quantity", *rows]))
@@ -89,46 +89,47 @@ def by_the_verb(said: dict[str, tuple[float, float]], tmp_path: Any, rule: str) 
 
 
 @pytest.mark.parametrize("rule", ["uniform-price", "trade-reduction"])
-def test_price_volume_and_awards_are_the_verbs(rule: str, tmp_path: Any) -> None:
+def test_price_volume_and_awards_equal_those_of_the_command(rule: str, tmp_path: Any) -> None:
     """One source is out of its bounds in the second round, and one sends nothing."""
-    said = [orders(1), orders(2)]
-    del said[1]["meter-3"]
-    said[1]["meter-4"] = (13.0, 100.0)
-    for (figure, awards), sent in zip(cleared(market_of(rule=rule), said), said, strict=True):
-        counted = {name: one for name, one in sent.items() if abs(one[0]) < 13}
+    books = [orders(1), orders(2)]
+    del books[1]["meter-3"]
+    books[1]["meter-4"] = (13.0, 100.0)
+    for (figure, awards), sent in zip(cleared(market_of(rule=rule), books), books, strict=True):
+        counted = {name: order for name, order in sent.items() if abs(order[0]) < 13}
         verb = by_the_verb(counted, tmp_path, rule)
         assert figure["price"] == pytest.approx(verb["price"])
         assert figure["volume"] == pytest.approx(verb["volume"])
         assert set(awards) == set(counted)
-        rejected = {one["source"]: one["reason"] for one in figure["rejected"]}
+        rejected = {rejection["source"]: rejection["reason"] for rejection in figure["rejected"]}
         assert rejected.keys() == {f"meter-{k}" for k in range(COUNT)} - set(counted)
         assert "not within its bounds" in rejected.get("meter-4", "not within its bounds")
         assert sum(awards.values()) == pytest.approx(0, abs=1e-4)
         if rule == "uniform-price":  # The longer side is served in another order, else.
             signs = {"buy": 1, "sell": -1}
             trades = {
-                one["participant"]: signs[one["side"]] * one["quantity"] for one in verb["trades"]
+                trade["participant"]: signs[trade["side"]] * trade["quantity"]
+                for trade in verb["trades"]
             }
             for name, award in awards.items():
                 assert award == pytest.approx(trades.get(name, 0), abs=1e-5), name
 
 
-def test_what_parties_hold_together_says_nothing_of_an_award() -> None:
+def test_the_seeds_of_one_party_reveal_nothing_about_an_allocation() -> None:
     """An attacker with all seeds of any one party, and the figure, is as far off as by chance."""
     agreed = market_of()
     traders = {name: Trader(agreed, name) for name in agreed.rows}
-    said = orders(1)
-    (figure,) = run(Played(agreed, [said], traders))  # type: ignore[arg-type]
+    book = orders(1)
+    (figure,) = run(Played(agreed, [book], traders))  # type: ignore[arg-type]
     session = agreed.terms.session(figure["round"], [1, 2, 3], 1)
     form, size = agreed.form("meter-0"), agreed.computation.layout.size
     assert isinstance(form, wire.OrderForm)
     for name, trader in traders.items():
         padded = bytes.fromhex(figure["awards"][name])
         masters, _ = trader.kept[(1, 2, 3)]
-        own = sharing.award_of(form, padded, session, size, masters)
-        assert abs(own) <= abs(said[name][0]) + 1e-6, "the source itself reads it"
+        award_read = sharing.award_of(form, padded, session, size, masters)
+        assert abs(award_read) <= abs(book[name][0]) + 1e-6, "the source itself reads it"
         for party in (1, 2, 3):
-            seen = {members: one for members, one in masters.items() if party in members}
+            seen = {members: master for members, master in masters.items() if party in members}
             assert len(seen) == len(list(combinations(range(3), 2))) - 1
             assert abs(sharing.award_of(form, padded, session, size, seen)) > 1e6
 
@@ -141,21 +142,21 @@ class Overheard:
 
     def handle(self, event: Event) -> list[Effect]:
         effects = self.machine.handle(event)
-        said = [event, *effects]
-        for one in said:
-            told = getattr(one, "message", None) or getattr(one, "record", None)
-            self.heard += msgspec.msgpack.encode(told)
+        items = [event, *effects]
+        for item in items:
+            content = getattr(item, "message", None) or getattr(item, "record", None)
+            self.heard += msgspec.msgpack.encode(content)
         return effects
 
 
 def test_a_marked_order_is_in_no_frame_and_no_record() -> None:
     """It trades in full, so its award is the marked quantity, too."""
     agreed = market_of(rule="uniform-price")
-    said = dict.fromkeys(agreed.rows, (-5.0, 60.0)) | {"meter-0": (MARKED, 187.3)}
-    said["meter-1"] = (7.0, 150.0)
+    book = dict.fromkeys(agreed.rows, (-5.0, 60.0)) | {"meter-0": (MARKED, 187.3)}
+    book["meter-1"] = (7.0, 150.0)
     parties = {name: Overheard(make(())) for name, make in parties_of(agreed).items()}
     traders = {name: Trader(agreed, name) for name in agreed.rows}
-    (figure,) = run(Played(agreed, [said], traders), parties)  # type: ignore[arg-type]
+    (figure,) = run(Played(agreed, [book], traders), parties)  # type: ignore[arg-type]
     session = agreed.terms.session(figure["round"], [1, 2, 3], 1)
     assert traders["meter-0"].award(figure, session) == pytest.approx(MARKED, abs=1e-5)
     steps = round(MARKED * 10**6)
@@ -165,7 +166,7 @@ def test_a_marked_order_is_in_no_frame_and_no_record() -> None:
         assert [form for form in forms if form in party.heard] == []
 
 
-def test_a_limit_between_two_prices_never_costs_who_gave_it() -> None:
+def test_a_limit_between_two_prices_never_harms_its_bidder() -> None:
     """Buyers' limits are rounded down and sellers' up; beyond all prices they mean the same."""
     form = market_of().form("meter-0")
     assert isinstance(form, wire.OrderForm)
@@ -173,10 +174,10 @@ def test_a_limit_between_two_prices_never_costs_who_gave_it() -> None:
 
     def ticks(quantity: float, price: float) -> tuple[int, int]:
         elements = sharing.elements_of_order(form, quantity, price)
-        own = elements[:half] if quantity > 0 else elements[half:]
+        order_elements = elements[:half] if quantity > 0 else elements[half:]
         weights = form.buy if quantity > 0 else form.sell
-        steps = sum(bit * weight for bit, weight in zip(own, weights, strict=False))
-        bits = own[-len(form.price) :]
+        steps = sum(bit * weight for bit, weight in zip(order_elements, weights, strict=False))
+        bits = order_elements[-len(form.price) :]
         return sum(bit * one for bit, one in zip(bits, form.price, strict=True)), steps
 
     assert ticks(1, 0.3) == (3, 10**6)
@@ -201,9 +202,9 @@ def test_a_price_beyond_the_last_is_no_valid_order() -> None:
     assert layout.of_rows(np.array([0, 0])).is_valid(rows).tolist() == [True, False]
 
 
-def test_a_market_in_which_nobody_may_sell_is_refused() -> None:
+def test_a_market_in_which_nobody_may_sell_is_rejected() -> None:
     agreed = market_of()
-    source = tuple(msgspec.structs.replace(one, lower=0.0) for one in agreed.file.source)
+    source = tuple(msgspec.structs.replace(entry, lower=0.0) for entry in agreed.file.source)
     file = msgspec.structs.replace(agreed.file, source=source)
     with pytest.raises(InputError, match="nobody may sell"):
         _ = Agreed(agreed.name, file, agreed.terms).computation

@@ -1,4 +1,4 @@
-"""When a coordinator offers a round to which source."""
+"""The times at which the coordinator offers a round to each source."""
 
 import asyncio
 from types import SimpleNamespace
@@ -24,7 +24,7 @@ def test_many_sources_take_turns_and_the_last_still_has_time(window_s: float) ->
 
 
 @pytest.mark.parametrize(("hold_s", "code"), [(240, 200), (None, 204)])
-def test_who_waited_is_offered_a_closed_round_only_where_readings_are_held(
+def test_a_waiting_source_is_offered_a_closed_round_only_where_readings_are_held(
     hold_s: int | None, code: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     clock = SimpleNamespace(monotonic=lambda: 0.0)

@@ -25,9 +25,9 @@ def recorded(rule: str, seed: int) -> tuple[Household, Household]:
 
     def joined(chosen: list[Household]) -> Household:
         names = ("load", "neighbour", "buy", "sell")
-        series = {name: np.concatenate([getattr(own, name) for own in chosen]) for name in names}
+        series = {name: np.concatenate([getattr(day, name) for day in chosen]) for name in names}
         tables = {
-            file: {key: np.concatenate([own.tables[file][key] for own in chosen]) for key in keys}
+            file: {key: np.concatenate([day.tables[file][key] for day in chosen]) for key in keys}
             for file, keys in parts[0].tables.items()
         }
         return replace(parts[0], devices=devices, tables=tables, **series)
@@ -41,6 +41,6 @@ def test_the_oracle_accepts_what_the_devices_did(rule: str, seed: int) -> None:
     whole, last_day = recorded(rule, seed)
     result = backtest(whole.scenario(2), "2026-05-07", "2026-05-07", "central")
     devices = result.tables()["devices"].groupby("device")["p_kw"]
-    powers = {name: own.to_numpy() for name, own in devices}
+    powers = {name: device.to_numpy() for name, device in devices}
     assert set(powers) == {device["device"] for device in last_day.devices}
     assert Program(last_day).least_cost(powers) is not None

@@ -23,7 +23,9 @@ def planned_cost(household: Household, scheme: str) -> float:
     plan = plan_day(household.scenario(), scheme, randomness=SeededRandomness(1))
     assert plan.is_as_wanted
     devices = plan.tables()["devices"].groupby("device")["p_mw"]
-    replayed = Program(household).least_cost({name: 1e3 * own.to_numpy() for name, own in devices})
+    replayed = Program(household).least_cost(
+        {name: 1e3 * device.to_numpy() for name, device in devices}
+    )
     assert replayed is not None, "the plan breaks a rule"
     assert plan.cost == pytest.approx(replayed, abs=1e-2)
     return plan.cost

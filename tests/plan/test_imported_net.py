@@ -45,15 +45,15 @@ def solved(net, day, setpoints) -> np.ndarray:
     planned.load.drop(planned.load.index, inplace=True)
     rows = [pp.create_load(planned, bus, p_mw=0.0) for bus in planned.bus.index]
     order = [names.index(name) for name in planned.bus.name]
-    found = []
+    voltages = []
     for interval in range(day.interval_count):
         planned.load.loc[rows, "p_mw"] = demand_p[order, interval] * base
         planned.load.loc[rows, "q_mvar"] = demand_q[order, interval] * base
         with warnings.catch_warnings():
             warnings.simplefilter("ignore")
             pp.runpp(planned)
-        found.append(planned.res_bus.vm_pu.to_numpy())
-    return np.array(found).T
+        voltages.append(planned.res_bus.vm_pu.to_numpy())
+    return np.array(voltages).T
 
 
 def imported(net):
@@ -78,7 +78,7 @@ def test_a_plan_that_passes_is_inside_every_limit_in_pandapower(scheme: str) -> 
     assert plan.ac_check.vm_max_pu == pytest.approx(voltage.max(), abs=1e-6)
 
 
-def test_what_pandapower_finds_above_a_limit_does_not_pass() -> None:
+def test_a_violation_in_pandapower_fails_the_ac_check() -> None:
     net = village(tap=-2, sun_mw=0.0)
     scenario = imported(net)
     for scheme in ("alone", "exchange"):

@@ -1,4 +1,4 @@
-"""Losses beside the plan: what pandapower draws more than the plan says."""
+"""Network losses equal those of a pandapower power flow."""
 
 import numpy as np
 import pytest
@@ -11,7 +11,7 @@ from veilgrid.scenario.scenario import Scenario
 
 
 @pytest.mark.parametrize("interval", [0, 40, 72])
-def test_the_substation_draws_what_pandapower_says(interval: int) -> None:
+def test_the_substations_import_equals_that_of_pandapower(interval: int) -> None:
     """Another power flow on the same feeder: its external grid delivers plan and losses."""
     import pandapower as pp
 
@@ -36,19 +36,19 @@ def test_the_substation_draws_what_pandapower_says(interval: int) -> None:
     for bus, p, q in zip(network.buses, active[:, interval], reactive[:, interval], strict=True):
         pp.create_load(net, index[bus.name], p * network.base_mva, q * network.base_mva)
     pp.runpp(net, tolerance_mva=1e-10)
-    drawn = float(net.res_ext_grid.p_mw.iloc[0])
+    imported = float(net.res_ext_grid.p_mw.iloc[0])
     exchange = active[:, interval].sum() * network.base_mva
-    found = losses(day, plan)
-    assert drawn == pytest.approx(exchange + found.power_mw[interval], abs=1e-6)
-    assert drawn != pytest.approx(exchange, abs=1e-3)
+    lost = losses(day, plan)
+    assert imported == pytest.approx(exchange + lost.power_mw[interval], abs=1e-6)
+    assert imported != pytest.approx(exchange, abs=1e-3)
 
 
 @settings(max_examples=40)
 @given(scenario=scenarios())
-def test_sites_cause_together_what_is_lost(scenario: Scenario) -> None:
+def test_allocated_losses_sum_to_the_total(scenario: Scenario) -> None:
     day = scenario.day()
-    found = losses(day, day.uncontrolled)
-    assert found.missing == 0
-    assert found.site_mwh.sum() == pytest.approx(found.mwh, rel=1e-6, abs=1e-12)
-    assert found.mwh == pytest.approx(found.power_mw.sum() * scenario.horizon.hours)
-    assert found.cost >= -1e-9 or bool((scenario.sell < 0.0).any())
+    lost = losses(day, day.uncontrolled)
+    assert lost.missing == 0
+    assert lost.site_mwh.sum() == pytest.approx(lost.mwh, rel=1e-6, abs=1e-12)
+    assert lost.mwh == pytest.approx(lost.power_mw.sum() * scenario.horizon.hours)
+    assert lost.cost >= -1e-9 or bool((scenario.sell < 0.0).any())

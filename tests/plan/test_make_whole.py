@@ -1,4 +1,4 @@
-"""Nobody pays more than alone while all together save, to the last micro-unit."""
+"""Make-whole payments leave no site worse off than alone, to the micro-unit."""
 
 from fractions import Fraction
 
@@ -19,7 +19,7 @@ RENT = st.integers(-3, 10**15) | st.integers(-3, 3)
 @example(gains=[-1, 1], rent=0)
 @example(gains=[2, 2, 2, -1], rent=0)
 @settings(max_examples=300)
-def test_nobody_loses_while_all_together_save(gains: list[int], rent: int) -> None:
+def test_nobody_loses_while_the_community_saves(gains: list[int], rent: int) -> None:
     assume(sum(gains) + rent >= 0)
     moved = make_whole(gains, rent)
     assert all(gain - more >= 0 for gain, more in zip(gains, moved, strict=True))
@@ -31,10 +31,10 @@ def test_nobody_loses_while_all_together_save(gains: list[int], rent: int) -> No
 def test_shares_are_the_exact_proportions_within_a_micro_unit(gains: list[int], rent: int) -> None:
     """Worked out in fractions: rent first, then gains in proportion, then losses in proportion."""
     won, lost = sum(g for g in gains if g > 0), -sum(g for g in gains if g < 0)
-    asked = Fraction(min(max(lost - rent, 0), won))
-    covered = min(rent + asked, Fraction(lost))
+    required = Fraction(min(max(lost - rent, 0), won))
+    covered = min(rent + required, Fraction(lost))
     for gain, more in zip(gains, make_whole(gains, rent), strict=True):
-        share = asked * gain / won if gain > 0 else covered * gain / lost if gain < 0 else 0
+        share = required * gain / won if gain > 0 else covered * gain / lost if gain < 0 else 0
         assert 0 <= more - share < len(gains) + 1
         assert gain <= 0 or more - share < 1
 
@@ -55,9 +55,9 @@ def test_marginal_prices_alone_leave_two_sites_worse_off_on_the_bundled_day() ->
     best, others = central(day, limits), alone(day)
     plans = (day, best.setpoints, others.setpoints, best.price_p, best.price_q, 0.0)
     marginal, whole = settle(*plans, rule="marginal"), settle(*plans)
-    worse = [one for one in marginal.accounts if one.cost > one.cost_alone + MICRO]
+    worse = [account for account in marginal.accounts if account.cost > account.cost_alone + MICRO]
     assert len(worse) == 2
-    assert all(one.cost <= one.cost_alone for one in whole.accounts)
+    assert all(account.cost <= account.cost_alone for account in whole.accounts)
     assert marginal.total == whole.total == 0
     assert sum(a.cost for a in whole.accounts) == pytest.approx(
         sum(a.cost for a in marginal.accounts), abs=1

@@ -14,8 +14,8 @@ from veilgrid.sealed import size_limits
 def test_equal_feeders_cost_as_many_times_as_one(
     scheme: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    one, four = (copies(open_scenario("six-bus"), count).day() for count in (1, 4))
-    least = one.cost(baselines.central(one, Limits.of(one.network)).setpoints)
+    single, four = (copies(open_scenario("six-bus"), count).day() for count in (1, 4))
+    least = single.cost(baselines.central(single, Limits.of(single.network)).setpoints)
     monkeypatch.setattr(network_step, "BUSES_PER_ROW", 4)
     monkeypatch.setattr(baselines, "SITES_PER_ROW", 2)
     limits = Limits.of(four.network)
@@ -24,7 +24,7 @@ def test_equal_feeders_cost_as_many_times_as_one(
     assert limits.excess(four.flows(plan)).max() < 1e-5
 
 
-def test_sealed_says_at_the_start_what_it_cannot_do(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_sealed_rejects_an_oversized_day_before_planning(monkeypatch: pytest.MonkeyPatch) -> None:
     day = open_scenario("six-bus").day()
     assert "99.5" in size_limits.shortcomings(day)[0]
     monkeypatch.setattr(size_limits, "SIZE_MAX", 5 * 24)

@@ -1,4 +1,4 @@
-"""The feeder on paper: no two buses in one place, no branches crossing."""
+"""The feeder diagram: no two buses overlap and no branches cross."""
 
 import numpy as np
 from hypothesis import given
@@ -57,7 +57,7 @@ def test_reading_order_names_every_bus_once_after_its_parent(parents) -> None:
     assert all(position[tree.parent[bus]] < position[bus] for bus in tree.order[1:].tolist())
 
 
-def test_a_long_way_is_a_straight_row() -> None:
+def test_a_long_path_is_a_straight_row() -> None:
     depth, row = place(network_of(list(range(2000))).tree)
     assert depth.max() == 2000
     assert np.abs(row).max() == 0
@@ -74,7 +74,7 @@ def test_laterals_share_rows_where_they_do_not_meet() -> None:
     assert row.max() - row.min() <= 2
 
 
-def test_distance_is_the_impedance_on_the_way() -> None:
+def test_distance_is_the_impedance_of_the_path() -> None:
     network = network_of([0, 1, 1])
     distance = dict(
         zip([bus.name for bus in network.buses], electrical_distance(network.tree), strict=True)

@@ -1,4 +1,4 @@
-"""The report: one file, nothing loaded, every picture there, its numbers those of the run."""
+"""The HTML report is self-contained and has all charts, with the run's numbers."""
 
 import base64
 import dataclasses
@@ -89,11 +89,11 @@ def test_the_page_loads_nothing(record) -> None:
     """A report that phones home tells others what was planned."""
     page = page_of(record)
     assert page.count(get_plotlyjs()) == 1
-    own = page.replace(get_plotlyjs(), "")
-    assert "http://" not in own
-    assert "https://" not in own
-    assert "url(" not in own
-    assert "@import" not in own
+    without_plotly = page.replace(get_plotlyjs(), "")
+    assert "http://" not in without_plotly
+    assert "https://" not in without_plotly
+    assert "url(" not in without_plotly
+    assert "@import" not in without_plotly
     outline = parse(page)
     for tag, attributes in outline.tags:
         assert tag not in {"link", "iframe", "img", "object", "embed", "base", "form"}
@@ -109,13 +109,13 @@ def test_no_button_sends_data_to_a_server(record) -> None:
     assert 'plotlyServerURL: ""' in script
 
 
-def test_every_picture_is_there_and_valid(record) -> None:
+def test_every_chart_is_there_and_valid(record) -> None:
     page = page_of(record)
     figures = figures_of(page)
     assert set(figures) == NAMES
     assert len(PICTURES) == len(NAMES)
-    drawn = [a["data-figure"] for _, a in parse(page).tags if "data-figure" in a]
-    assert set(drawn) == NAMES
+    plotted = [a["data-figure"] for _, a in parse(page).tags if "data-figure" in a]
+    assert set(plotted) == NAMES
     for figure in figures.values():
         go.Figure(data=drawable(figure["data"]), layout=drawable(figure["layout"]))
         axes = {k: v for k, v in figure["layout"].items() if re.fullmatch(r"[xy]axis\d*", k)}
@@ -123,7 +123,7 @@ def test_every_picture_is_there_and_valid(record) -> None:
             assert entry.get("visible") is False or entry["title"]["text"]
 
 
-def test_pictures_carry_the_numbers_of_the_tables(record) -> None:
+def test_charts_carry_the_numbers_of_the_tables(record) -> None:
     figures = figures_of(page_of(record))
     buses = record.tables.buses
     voltage = buses["voltage_pu"].to_numpy(np.float64).reshape(6, -1)
@@ -184,7 +184,7 @@ HOSTILE = [
 ]
 
 
-def test_names_cannot_break_out_of_their_place(build) -> None:
+def test_names_cannot_inject_markup(build) -> None:
     """Bus names come from files of others; they are text and never markup."""
     page = page_of(build(HOSTILE))
     outline = parse(page)
@@ -199,7 +199,7 @@ def test_names_cannot_break_out_of_their_place(build) -> None:
     assert names[0] == "&lt;script&gt;alert(1)&lt;/script&gt;"
 
 
-def test_a_remark_quotes_files_of_others_as_text(record) -> None:
+def test_a_warning_quotes_untrusted_files_as_text(record) -> None:
     remark = "devices.csv row 1, column <img src=x>: is ignored"
     page = render({**record.summary, "remarks": [remark]}, record.scenario, record.tables)
     outline = parse(page)
@@ -245,7 +245,7 @@ def test_a_run_without_plan_says_so_and_why(build) -> None:
     assert "What helps: move load" in text
 
 
-def test_a_plan_that_fails_its_checks_is_not_praised(record) -> None:
+def test_a_plan_that_fails_its_checks_is_marked_as_failed(record) -> None:
     summary = record.summary | {
         "ac_check": {"passed": False, "vm_min_pu": 0.9, "vm_max_pu": 1.1, "loading_max": 1.2},
         "certificate": {"accepted": False, "primal": 1.0, "dual": 1.0, "gap": 0.5},
@@ -257,14 +257,14 @@ def test_a_plan_that_fails_its_checks_is_not_praised(record) -> None:
         },
     }
     text = "".join(parse(render(summary, record.scenario, record.tables)).text)
-    for told in (
+    for phrase in (
         "not passed",
         "not accepted",
         "no, 3.00 EUR remain",
         "12.50 EUR",
         "must not be released",
     ):
-        assert told in text
+        assert phrase in text
 
 
 def test_a_large_feeder_stays_one_file_of_six_megabytes(build) -> None:
@@ -283,7 +283,7 @@ def test_packing_keeps_one_part_in_sixty_thousand() -> None:
     assert np.isnan(unpacked(packed(np.full((1, 2), np.nan)))).all()
 
 
-def test_times_have_an_end(record) -> None:
+def test_times_include_the_end_of_the_last_interval(record) -> None:
     view = View.of(record.scenario, record.tables)
     assert view.times[0] == "2016-07-18T21:00:00"
     assert view.times[-1] == "2016-07-19T05:00:00"
@@ -341,7 +341,7 @@ def test_rows_of_a_map_are_labelled_with_their_own_names(build) -> None:
     assert places == list(range(0, 40, places[1]))
 
 
-def test_a_day_that_earns_is_not_told_as_a_negative_cost(record) -> None:
+def test_a_day_that_earns_is_not_shown_as_a_negative_cost(record) -> None:
     summary = record.summary | {"cost": -150.0}
     sites = [entry | {"cost_alone": -20.0} for entry in summary["settlement"]["sites"]]
     summary["settlement"] = summary["settlement"] | {"sites": sites}
@@ -363,14 +363,14 @@ def test_a_saving_in_per_cent_needs_a_cost_that_is_not_netted_away() -> None:
     ("gap", "told"),
     [(1e-12, "within 0.0001"), (3e-4, "within 0.03"), (-2e-3, "0.2\u00a0% below a bound")],
 )
-def test_a_gap_is_told_with_its_side(gap, told) -> None:
+def test_a_gap_is_shown_with_its_sign(gap, told) -> None:
     """A cost below the bound is no success: the plan cannot be feasible."""
     fact = certificate({"certificate": {"accepted": True, "primal": 0.0, "gap": gap}})
     assert fact is not None
     assert told in fact.detail
 
 
-def test_a_run_of_one_iteration_has_no_way_to_show(record) -> None:
+def test_a_run_of_one_iteration_has_no_convergence_chart(record) -> None:
     tables = dataclasses.replace(record.tables, iterations=record.tables.iterations.head(1))
     assert set(figures_of(render(record.summary, record.scenario, tables))) == NAMES - {
         "convergence"

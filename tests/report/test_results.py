@@ -68,14 +68,14 @@ def test_an_empty_folder_is_used(record, tmp_path) -> None:
     assert read_run(tmp_path / "run").summary == record.summary
 
 
-def test_a_folder_of_others_is_refused_untouched(record, tmp_path) -> None:
+def test_a_foreign_folder_is_rejected_and_unchanged(record, tmp_path) -> None:
     (tmp_path / "thesis.tex").write_text("years of work")
     with pytest.raises(InputError, match=r"thesis\.tex"):
         write_run(tmp_path, record)
     assert listing(tmp_path) == ["thesis.tex"]
 
 
-def test_a_stranger_inside_our_folder_is_not_deleted(record, tmp_path) -> None:
+def test_a_foreign_file_in_a_run_folder_is_not_deleted(record, tmp_path) -> None:
     """Someone keeps notes beside the results; a second run must not take them along."""
     write_run(tmp_path / "run", record)
     (tmp_path / "run" / "notes.txt").write_text("do not lose")
@@ -84,13 +84,13 @@ def test_a_stranger_inside_our_folder_is_not_deleted(record, tmp_path) -> None:
     assert (tmp_path / "run" / "notes.txt").read_text() == "do not lose"
 
 
-def test_a_file_in_the_way_is_a_finding(record, tmp_path) -> None:
+def test_a_file_in_place_of_the_folder_is_rejected(record, tmp_path) -> None:
     (tmp_path / "run").write_text("x")
     with pytest.raises(InputError, match="is a file"):
         write_run(tmp_path / "run", record)
 
 
-def test_a_place_that_cannot_be_written_is_told(record, tmp_path) -> None:
+def test_a_place_that_cannot_be_written_is_reported(record, tmp_path) -> None:
     (tmp_path / "file").write_text("x")
     with pytest.raises(SetupError, match="cannot be written"):
         write_run(tmp_path / "file" / "run", record)
@@ -118,10 +118,10 @@ def test_every_missing_or_changed_file_is_named(record, tmp_path) -> None:
     (tmp_path / "run" / "scenario" / "tariff.csv").unlink()
     with pytest.raises(InputError) as caught:
         read_run(tmp_path / "run")
-    told = str(caught.value)
+    message = str(caught.value)
     assert len(caught.value.findings) == 3
     for name in ("buses.parquet: is missing", "run.json: was changed", "tariff.csv: is missing"):
-        assert name in told
+        assert name in message
 
 
 @pytest.mark.parametrize(
@@ -133,7 +133,7 @@ def test_every_missing_or_changed_file_is_named(record, tmp_path) -> None:
         ('{"format": "veilgrid run folder", "version": 99, "digests": {}}', "version 99"),
     ],
 )
-def test_what_is_not_a_run_folder_is_told(record, tmp_path, content, message) -> None:
+def test_a_folder_without_a_run_is_rejected(record, tmp_path, content, message) -> None:
     write_run(tmp_path / "run", record)
     marker = tmp_path / "run" / "folder.json"
     marker.unlink()
@@ -143,12 +143,12 @@ def test_what_is_not_a_run_folder_is_told(record, tmp_path, content, message) ->
         read_run(tmp_path / "run")
 
 
-def test_a_folder_that_does_not_exist_is_told(tmp_path) -> None:
+def test_a_folder_that_does_not_exist_is_reported(tmp_path) -> None:
     with pytest.raises(InputError, match="does not exist"):
         read_run(tmp_path / "nowhere")
 
 
-def test_the_report_can_be_written_anew(record, tmp_path) -> None:
+def test_the_report_can_be_written_again(record, tmp_path) -> None:
     write_run(tmp_path / "run", record)
     first = (tmp_path / "run" / "report.html").read_text()
     (tmp_path / "run" / "report.html").unlink()

@@ -44,12 +44,12 @@ def test_stored_energy_follows_from_the_powers(planned, folder) -> None:
     batteries = [device for device in scenario.devices if device.kind == "battery"]
     assert batteries
     for battery in batteries:
-        own = devices[devices["device"] == battery.name]
-        power, hours = own["p_kw"].to_numpy(), scenario.horizon.hours
+        rows = devices[devices["device"] == battery.name]
+        power, hours = rows["p_kw"].to_numpy(), scenario.horizon.hours
         into = np.maximum(-power, 0.0) * battery.charge_efficiency * hours
         out = np.maximum(power, 0.0) / battery.discharge_efficiency * hours
         expected = battery.energy_initial_mwh * 1000.0 + np.cumsum(into - out)
-        assert own["energy_kwh"].to_numpy() == pytest.approx(expected, abs=1e-2)
+        assert rows["energy_kwh"].to_numpy() == pytest.approx(expected, abs=1e-2)
 
 
 def test_the_cost_follows_from_the_set_points_and_the_tariff(planned, folder) -> None:
@@ -78,12 +78,12 @@ def test_a_site_finds_its_own_schedule_in_one_file(folder) -> None:
     files = {file.stem for file in (folder / "sites").iterdir()}
     assert set(devices["bus"]) <= files
     for bus, rows in devices.groupby("bus"):
-        own = pd.read_csv(folder / "sites" / f"{bus}.csv")
+        schedule = pd.read_csv(folder / "sites" / f"{bus}.csv")
         fed_in = rows.groupby("interval")["p_kw"].sum().to_numpy()
-        drawn = own["load_kw"].to_numpy() - fed_in
-        assert own["net_demand_kw"].to_numpy() == pytest.approx(drawn, abs=1e-5)
+        net_demand = schedule["load_kw"].to_numpy() - fed_in
+        assert schedule["net_demand_kw"].to_numpy() == pytest.approx(net_demand, abs=1e-5)
         for name in rows["device"].unique():
-            assert f"{name}_kw" in own
+            assert f"{name}_kw" in schedule
 
 
 def test_sites_of_a_medium_voltage_network_read_kilowatts_too(record, tmp_path) -> None:
@@ -97,7 +97,7 @@ def test_sites_of_a_medium_voltage_network_read_kilowatts_too(record, tmp_path) 
         assert units <= {"kw", "kwh"}
 
 
-def test_an_hour_that_comes_twice_is_told_apart(build, tmp_path) -> None:
+def test_the_repeated_hour_of_a_clock_change_is_distinguished(build, tmp_path) -> None:
     record = build(["station", "a"], intervals=25)
     horizon = dataclasses.replace(
         record.scenario.horizon, start="2025-10-26T00:00:00+02:00", time_zone="Europe/Berlin"
@@ -131,13 +131,13 @@ def test_a_workbook_beside_the_schedules_is_not_deleted(record, tmp_path) -> Non
         write_run(tmp_path / "run", record)
 
 
-def test_a_plan_gives_its_tables_and_pictures_in_python(planned) -> None:
+def test_a_plan_gives_its_tables_and_charts_in_python(planned) -> None:
     plan, record = planned
     tables = plan.tables()
     assert set(tables) == set(record.tables.named())
     assert len(tables["devices"]) == len(record.scenario.devices) * 24
     figure = plan.plot()
-    exchange = next(one for one in figure.data if one.name == "exchange planned")
+    exchange = next(trace for trace in figure.data if trace.name == "exchange planned")
     expected = tables["substation"]["exchange_mw"].to_numpy() * 1000.0
     assert np.array(exchange.y[:-1]) == pytest.approx(expected, rel=1e-5, abs=1e-6)
     assert plan.plot("batteries").layout.title.text

@@ -10,9 +10,11 @@ from veilgrid.coordination.outcome import Coordination, RunStatus
 from veilgrid.plan.tables import COLUMNS, NULLABLE, tables_of
 
 
-def test_what_sites_draw_is_what_the_substation_imports(record) -> None:
-    drawn = record.tables.buses.groupby("interval")["net_demand_mw"].sum()
-    assert drawn.to_numpy() == pytest.approx(record.tables.substation["exchange_mw"].to_numpy())
+def test_the_sites_net_demand_equals_the_substations_import(record) -> None:
+    net_demand = record.tables.buses.groupby("interval")["net_demand_mw"].sum()
+    assert net_demand.to_numpy() == pytest.approx(
+        record.tables.substation["exchange_mw"].to_numpy()
+    )
 
 
 def test_net_demand_is_load_minus_injections(record) -> None:
@@ -41,7 +43,7 @@ def test_time_is_local_and_passes_midnight(record) -> None:
     assert start.iloc[4].isoformat() == "2016-07-19T01:00:00+02:00"
 
 
-def test_what_is_unknown_is_empty_and_never_nan(record) -> None:
+def test_unknown_values_are_empty_and_never_nan(record) -> None:
     for name, table in record.tables.named().items():
         assert tuple(table.columns) == COLUMNS[name]
         for column in table.columns.intersection(NULLABLE):

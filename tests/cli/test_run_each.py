@@ -31,18 +31,18 @@ def test_feeders_are_planned_side_by_side_as_by_themselves(
 ) -> None:
     names = [feeders / name for name in ("north", "south", "west")]
     out = feeders.parent / "all"
-    code, told, _ = call(capsys, "run", "--each", *names, "--jobs", 2, "--out", out, "--json")
-    found = parsed(told)
+    code, stdout, _ = call(capsys, "run", "--each", *names, "--jobs", 2, "--out", out, "--json")
+    output = parsed(stdout)
     assert code == 1, "a day without a plan is no success"
-    assert (found["feeders"], found["days"], found["days_planned"]) == (3, 4, 3)
-    lacking = [(one["feeder"], one["day"], one["status"]) for one in found["without_plan"]]
+    assert (output["feeders"], output["days"], output["days_planned"]) == (3, 4, 3)
+    lacking = [(entry["feeder"], entry["day"], entry["status"]) for entry in output["without_plan"]]
     assert lacking == [("west", "west", "refused")]
-    assert "tariff.csv" in found["without_plan"][0]["why"]
+    assert "tariff.csv" in output["without_plan"][0]["why"]
 
     days = pd.read_parquet(out / "days.parquet").set_index(["feeder", "day"])
     south = [feeders / "south" / day for day in ("1-monday", "2-tuesday")]
-    _, told, _ = call(capsys, "run", *south, "--json")
-    alone = [one["cost"] for one in parsed(told)["days"]]
+    _, stdout, _ = call(capsys, "run", *south, "--json")
+    alone = [day["cost"] for day in parsed(stdout)["days"]]
     assert days.loc["south", "cost"].tolist() == pytest.approx(alone, rel=1e-9)
     assert days.loc[("north", "north"), "cost"] == pytest.approx(alone[0], rel=1e-9)
 
@@ -59,44 +59,46 @@ def test_feeders_are_planned_side_by_side_as_by_themselves(
         assert title in page
 
     # What was cut short goes on: only what is new or was changed is planned.
-    before = {one: one.stat().st_mtime_ns for one in (out / "days.parquet").iterdir()}
+    before = {file: file.stat().st_mtime_ns for file in (out / "days.parquet").iterdir()}
     shutil.copy(SIX / "tariff.csv", feeders / "west" / "tariff.csv")
-    code, told, _ = call(capsys, "run", "--each", *names, "--out", out, "--resume", "--json")
-    assert (code, parsed(told)["days_planned"]) == (0, 4)
-    after = {one: one.stat().st_mtime_ns for one in (out / "days.parquet").iterdir()}
-    assert [one.name for one in after if after[one] != before[one]] == ["west.parquet"]
+    code, stdout, _ = call(capsys, "run", "--each", *names, "--out", out, "--resume", "--json")
+    assert (code, parsed(stdout)["days_planned"]) == (0, 4)
+    after = {file: file.stat().st_mtime_ns for file in (out / "days.parquet").iterdir()}
+    assert [name.name for name in after if after[name] != before[name]] == ["west.parquet"]
 
 
-def test_what_cannot_be_meant_is_refused(feeders: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    code, _, told = call(capsys, "run", "six-bus", "six-bus", "--jobs", 2)
+def test_contradictory_options_are_rejected(
+    feeders: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    code, _, stdout = call(capsys, "run", "six-bus", "six-bus", "--jobs", 2)
     assert code == 2
-    assert "days in a row wait for each other" in told
-    code, _, told = call(capsys, "run", "--each", "six-bus")
+    assert "days in a row wait for each other" in stdout
+    code, _, stdout = call(capsys, "run", "--each", "six-bus")
     assert code == 2
-    assert "--out" in told
+    assert "--out" in stdout
     (feeders / "empty").mkdir()
     out = feeders.parent / "all"
-    code, _, told = call(capsys, "run", "--each", feeders / "empty", "nowhere", "--out", out)
+    code, _, stdout = call(capsys, "run", "--each", feeders / "empty", "nowhere", "--out", out)
     assert code == 2
-    assert "holds no scenario" in told
-    assert "no such folder" in told
+    assert "holds no scenario" in stdout
+    assert "no such folder" in stdout
     out.mkdir()
     (out / "thesis.txt").write_text("mine", encoding="utf-8")
-    code, _, told = call(capsys, "run", "--each", "six-bus", "--out", out)
+    code, _, stdout = call(capsys, "run", "--each", "six-bus", "--out", out)
     assert code == 2
-    assert "thesis.txt" in told
+    assert "thesis.txt" in stdout
     assert (out / "thesis.txt").read_text(encoding="utf-8") == "mine"
 
 
 def test_schemes_are_compared_side_by_side_as_one_after_the_other(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    asked = ("compare", "six-bus", "--schemes", "alone,exchange", "--no-attacks", "--json")
-    one_by_one = parsed(call(capsys, *asked)[1])
-    code, told, _ = call(capsys, *asked, "--jobs", 2, "--out", tmp_path / "both")
-    together = parsed(told)
-    for found in (one_by_one, together):
-        for row in found["schemes"]:
+    command = ("compare", "six-bus", "--schemes", "alone,exchange", "--no-attacks", "--json")
+    one_by_one = parsed(call(capsys, *command)[1])
+    code, stdout, _ = call(capsys, *command, "--jobs", 2, "--out", tmp_path / "both")
+    together = parsed(stdout)
+    for output in (one_by_one, together):
+        for row in output["schemes"]:
             row.pop("seconds")
     assert together == one_by_one
     assert code == 0

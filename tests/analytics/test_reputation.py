@@ -1,4 +1,4 @@
-"""Trust: bad sources lose their weight, no source ever has too much, none stops a round."""
+"""Reputation: bad sources lose weight, and no source dominates or stops a round."""
 
 from typing import Any
 
@@ -46,9 +46,9 @@ class Rounds:
         self.standings: dict[str, Reputation] = {}
 
     def plan(self) -> RoundPlan:
-        names = [one.name for one in self.sources]
-        given = [one.reliability for one in self.sources]
-        known = reliabilities_of(names, self.standings, SETTINGS, given)
+        names = [source.name for source in self.sources]
+        initial = [source.reliability for source in self.sources]
+        known = reliabilities_of(names, self.standings, SETTINGS, initial)
         return plan_of(self.question, self.sources, SETTINGS, known)
 
     def run(self, values: Any) -> tuple[AggregateAnswer, dict[str, Any], RoundPlan]:
@@ -97,7 +97,7 @@ def test_a_fifth_of_bad_sensors_hardly_matters_and_loses_its_weight(how: str) ->
     assert rounds.share(bad) <= before / 2
 
 
-def test_who_turns_bad_after_a_good_year_loses_half_in_two_rounds() -> None:
+def test_a_source_that_turns_bad_after_a_good_year_loses_half_in_two_rounds() -> None:
     standing = Reputation()
     for _ in range(300):
         standing = standing.after(Conduct.NEAR, SETTINGS)
@@ -125,7 +125,9 @@ def test_on_off_attackers_are_down_to_half_within_twelve_rounds(period: int) -> 
 
 @pytest.mark.parametrize(("part", "error_max"), [(0.1, 0.03), (0.3, 0.12)])
 @pytest.mark.parametrize("how", ["high", "low", "half more"])
-def test_colluding_devices_bend_a_sum_by_little(part: float, error_max: float, how: str) -> None:
+def test_colluding_devices_shift_a_sum_only_slightly(
+    part: float, error_max: float, how: str
+) -> None:
     """Ratios to baselines are trimmed: sizes differ fifty-fold, so trimming values would fail."""
     rng = np.random.default_rng(7)
     count = 1000
@@ -189,7 +191,7 @@ def test_trimming_values_would_bias_a_clean_sum_and_trimming_ratios_does_not() -
 
 
 @pytest.mark.parametrize("seed", [3, 8])
-def test_real_households_are_divided_by_what_is_usual_for_them(seed: int) -> None:
+def test_real_households_are_divided_by_their_typical_reading(seed: int) -> None:
     """A kettle makes readings skewed: their middle, over means, is a fifth below their sum."""
     pytest.importorskip("simbench", reason="needs the extra simbench for its household profiles")
     values, mean, median = Households.read(15).fleet(seed)
@@ -200,10 +202,12 @@ def test_real_households_are_divided_by_what_is_usual_for_them(seed: int) -> Non
             for k, size in enumerate(mean.tolist())
         ]
         for part in (0.0, 0.1):
-            told = values.clip(0, 6 * mean)
-            bad = np.random.default_rng(seed).permutation(len(told))[: round(part * len(told))]
-            told[bad] = 6 * mean[bad]
-            answer, _, _ = Rounds(sources, function="sum", is_watched=False).run(told)
+            readings = values.clip(0, 6 * mean)
+            bad = np.random.default_rng(seed).permutation(len(readings))[
+                : round(part * len(readings))
+            ]
+            readings[bad] = 6 * mean[bad]
+            answer, _, _ = Rounds(sources, function="sum", is_watched=False).run(readings)
             errors[name, part] = abs(answer.value / values.sum() - 1)
     assert errors["baseline", 0.0] > 0.1, errors
     assert errors["usual", 0.0] < 0.05, errors
@@ -236,13 +240,13 @@ def test_one_arbitrary_input_moves_the_result_by_its_cap_at_most(
     weights=st.lists(st.floats(1e-3, 1e3), min_size=1, max_size=80),
     cap=st.floats(0.01, 0.5),
 )
-def test_nobody_weighs_more_than_the_cap(weights: list[float], cap: float) -> None:
+def test_no_source_weighs_more_than_the_cap(weights: list[float], cap: float) -> None:
     given_weights = np.array(weights)
-    found = cap_weights(given_weights, cap)
+    capped = cap_weights(given_weights, cap)
     if cap * len(weights) > 1:
-        assert found.max() <= cap * found.sum() * (1 + 1e-9)
-        assert (found <= given_weights * (1 + 1e-12)).all()
-    assert (np.diff(found[np.argsort(given_weights)]) >= -1e-12).all()
+        assert capped.max() <= cap * capped.sum() * (1 + 1e-9)
+        assert (capped <= given_weights * (1 + 1e-12)).all()
+    assert (np.diff(capped[np.argsort(given_weights)]) >= -1e-12).all()
 
 
 @settings(max_examples=100, deadline=None)
@@ -250,12 +254,12 @@ def test_nobody_weighs_more_than_the_cap(weights: list[float], cap: float) -> No
 def test_whole_number_weights_keep_cap_floor_and_ratio(count: int, seed: int) -> None:
     rng = np.random.default_rng(seed)
     tiers = rng.choice(list(SETTINGS.tiers), count).tolist()
-    found = weights_for(tiers, rng.uniform(0, 1, count).tolist(), SETTINGS)
-    assert found.min() >= 1
-    assert found.max() <= influence_cap(count, SETTINGS) * found.sum() * 1.01 + 1
+    weights = weights_for(tiers, rng.uniform(0, 1, count).tolist(), SETTINGS)
+    assert weights.min() >= 1
+    assert weights.max() <= influence_cap(count, SETTINGS) * weights.sum() * 1.01 + 1
 
 
-def test_tiers_that_differ_too_much_are_refused() -> None:
+def test_tiers_that_differ_too_much_are_rejected() -> None:
     with pytest.raises(InputError, match="4 times"):
         TrustSettings(tiers={"tso": 5.0, "household": 1.0})
 

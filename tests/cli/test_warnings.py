@@ -1,4 +1,4 @@
-"""What is unusual about an input reaches whoever asked, whichever verb reads it."""
+"""Warnings about the input reach the user from every command that reads it."""
 
 import json
 import subprocess
@@ -39,33 +39,33 @@ def remarked(tmp_path: Path) -> Path:
     ],
     ids=lambda arguments: arguments[0],
 )
-def test_a_remark_is_said_once_on_stderr_and_stands_in_the_answer(
+def test_a_warning_is_printed_once_on_stderr_and_included_in_the_json(
     capsys, remarked, arguments
 ) -> None:
     """Otherwise a heat pump is planned with another efficiency than its owner wrote."""
     verb, *options = arguments
     _, out, err = call(capsys, verb, remarked, *options, "--json")
-    told = [line for line in err.splitlines() if WORD in line]
-    assert len(told) == 1
-    assert told[0].startswith("remark: devices.csv")
-    assert [f"remark: {remark}" for remark in parsed(out)["remarks"]] == told
+    lines = [line for line in err.splitlines() if WORD in line]
+    assert len(lines) == 1
+    assert lines[0].startswith("remark: devices.csv")
+    assert [f"remark: {remark}" for remark in parsed(out)["remarks"]] == lines
 
 
 @pytest.mark.slow
-def test_a_deployment_says_remarks_before_it_starts(remarked) -> None:
+def test_a_deployment_prints_warnings_before_it_starts(remarked) -> None:
     command = [sys.executable, "-m", "veilgrid", "up", str(remarked), "--json", "--sites", "1"]
     done = subprocess.run(command, capture_output=True, text=True, check=False, timeout=300)
     assert done.stderr.count(WORD) == 1
     assert WORD in json.loads(done.stdout)["remarks"][0]
 
 
-def test_a_person_sees_remarks_without_asking_for_json(capsys, remarked) -> None:
+def test_a_person_sees_warnings_without_asking_for_json(capsys, remarked) -> None:
     _, out, err = call(capsys, "run", remarked, "--scheme", "central")
     assert WORD in err
     assert WORD not in out
 
 
-def test_a_report_shows_the_remarks_of_its_run(capsys, remarked, tmp_path) -> None:
+def test_a_report_shows_the_warnings_of_its_run(capsys, remarked, tmp_path) -> None:
     target = tmp_path / "out"
     call(capsys, "run", remarked, "--scheme", "central", "--out", target)
     assert WORD in (target / "report.html").read_text()
@@ -76,7 +76,7 @@ def test_a_report_shows_the_remarks_of_its_run(capsys, remarked, tmp_path) -> No
     assert WORD in (target / "report.html").read_text()
 
 
-def test_a_remark_of_one_day_among_several_names_the_day(capsys, remarked, tmp_path) -> None:
+def test_a_warning_of_one_day_among_several_names_the_day(capsys, remarked, tmp_path) -> None:
     """What all days share is said once, not once a day."""
     shared = replace(open_scenario(remarked), name="monday", remarks=())
     other = save_scenario(shared, tmp_path / "other")
@@ -89,15 +89,15 @@ def test_a_remark_of_one_day_among_several_names_the_day(capsys, remarked, tmp_p
 def test_days_are_not_rehearsed_where_no_gate_closes(remarked, tmp_path) -> None:
     """One day would be planned, and the process would then stand without a word."""
     folder = tmp_path / "grid"
-    made = CliRunner().invoke(cli, ["init", str(folder), "--scenario", str(remarked)])
-    assert made.exit_code == 0
+    result = CliRunner().invoke(cli, ["init", str(folder), "--scenario", str(remarked)])
+    assert result.exit_code == 0
     for words in (["node", folder / "nodes" / "operator.toml"], ["up", remarked]):
         command = [sys.executable, "-m", "veilgrid", *words, "--rehearse", "2"]
         done = subprocess.run(command, capture_output=True, text=True, timeout=60)
         assert (done.returncode, "--rehearse" in done.stderr) == (2, True)
 
 
-def test_who_sets_a_deployment_up_hears_remarks(remarked, tmp_path) -> None:
+def test_init_prints_the_warnings_of_its_scenario(remarked, tmp_path) -> None:
     words = ["init", str(tmp_path / "grid"), "--scenario", str(remarked), "--json"]
     done = CliRunner().invoke(cli, words)
     assert done.stderr.count(WORD) == 1

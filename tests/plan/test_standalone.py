@@ -1,4 +1,4 @@
-"""Alone within the network: never cheaper than without its limits, never better than together."""
+"""The stand-alone baseline within network limits, and settlement against it."""
 
 from dataclasses import replace
 
@@ -28,7 +28,7 @@ def apart(day: Day, setpoints: list[Floats]) -> float:
 
 @settings(max_examples=40)
 @given(scenario=scenarios(has_limits=True))
-def test_limits_make_alone_dearer_and_neighbours_make_it_cheaper(scenario: Scenario) -> None:
+def test_limits_raise_the_standalone_cost_and_trading_lowers_it(scenario: Scenario) -> None:
     day, limits = scenario.day(), Limits.of(scenario.network)
     best = central(day, limits)
     if best.status is not RunStatus.CONVERGED:
@@ -46,7 +46,7 @@ def narrow_day(scenario: Scenario) -> Day:
     return replace(scenario, network=network, sell=scenario.buy - 2.0).day()
 
 
-def test_sealed_payments_go_by_what_the_network_carries_where_that_is_asked_for() -> None:
+def test_sealed_payments_use_the_network_baseline_if_requested() -> None:
     """Measured against the tariff, some would be paid what leaves others below this baseline."""
     day = narrow_day(six_bus_hours(8, 4))
     plan = plan_day(day, "sealed", is_alone_in_network=True)
@@ -64,8 +64,8 @@ def test_where_limits_cost_more_than_neighbours_save_everybody_still_gains() -> 
     limits = Limits.of(day.network)
     best, others = central(day, limits), alone_in_network(day, limits)
     assert day.cost(best.setpoints) > apart(day, alone(day).setpoints)
-    found = settle(day, best.setpoints, others.setpoints, best.price_p, best.price_q, 0.0)
-    assert found.total == 0
-    assert all(one.cost <= one.cost_alone for one in found.accounts)
+    settlement = settle(day, best.setpoints, others.setpoints, best.price_p, best.price_q, 0.0)
+    assert settlement.total == 0
+    assert all(account.cost <= account.cost_alone for account in settlement.accounts)
     expected = pytest.approx(1e6 * apart(day, others.setpoints), abs=10)
-    assert sum(one.cost_alone for one in found.accounts) == expected
+    assert sum(account.cost_alone for account in settlement.accounts) == expected

@@ -1,4 +1,4 @@
-"""Several questions of one committee: each has its own rounds, and one reading serves them all."""
+"""Several queries of one committee, each with its own rounds and the same readings."""
 
 from typing import Any
 
@@ -6,7 +6,7 @@ import msgspec
 import numpy as np
 import pytest
 
-from tests.committee.test_standing_committee import readings
+from tests.committee.test_service import readings
 from tests.support.standing_committee import COORDINATOR, Played, parties_of, signer_of
 from veilgrid.committee import party
 from veilgrid.committee.config import (
@@ -63,16 +63,18 @@ def asked(name: str, function: str, **more: Any) -> NamedQuestion:
     return NamedQuestion(name=name, function=function, **{"every_s": 60, "window_s": 2.0, **more})
 
 
-def test_each_question_is_answered_for_its_own_sources() -> None:
+def test_each_query_is_answered_for_its_own_sources() -> None:
     """Rounds of all run at the same time, between the same parties."""
-    load_, usual = asked("load", "sum"), asked("usual", "median", tiers=("household",))
-    agreed = agreed_on("street", questions_of(file_with(load_, usual)), ALL_PARTIES, 1)
-    said = [readings(1, COUNT), readings(2, COUNT)]
+    load_, median = asked("load", "sum"), asked("usual", "median", tiers=("household",))
+    agreed = agreed_on("street", questions_of(file_with(load_, median)), ALL_PARTIES, 1)
+    intervals = [readings(1, COUNT), readings(2, COUNT)]
     played = {
-        name: Played(one, [{who: sent[who] for who in one.rows} for sent in said])
-        for name, one in agreed.items()
+        name: Played(
+            config, [{source: sent[source] for source in config.rows} for sent in intervals]
+        )
+        for name, config in agreed.items()
     }
-    makes = {name: parties_of(one) for name, one in agreed.items()}
+    makes = {name: parties_of(config) for name, config in agreed.items()}
     everyone: dict[NodeId, Machine] = {
         party_index: QueryMultiplexer({name: make[party_index](()) for name, make in makes.items()})
         for party_index in ALL_PARTIES
@@ -80,14 +82,16 @@ def test_each_question_is_answered_for_its_own_sources() -> None:
     memory = InMemory({**everyone, COORDINATOR: QueryMultiplexer(played)})
     memory.run(lambda: all(one.at < len(one.intervals) for one in played.values()))
     for name in (COORDINATOR, *ALL_PARTIES):
-        found = {
-            (one.question, one.what.number): msgspec.json.decode(one.what.line)["figure"]
-            for one in memory.outcomes[name]
-            if isinstance(one.what, Published)
+        results = {
+            (outcome.question, outcome.what.number): msgspec.json.decode(outcome.what.line)[
+                "figure"
+            ]
+            for outcome in memory.outcomes[name]
+            if isinstance(outcome.what, Published)
         }
-        assert set(found) == {("load", 1), ("load", 2), ("usual", 1), ("usual", 2)}
-        for (question, number), figure in found.items():
-            sent = list(said[number - 1].values())
+        assert set(results) == {("load", 1), ("load", 2), ("usual", 1), ("usual", 2)}
+        for (question, number), figure in results.items():
+            sent = list(intervals[number - 1].values())
             oracle = np.sum(sent) if question == "load" else np.median(sent[:6])
             assert figure["value"] == pytest.approx(oracle, abs=1e-5)
             assert (figure["committee"], figure["question"]) == ("street", question)
@@ -104,7 +108,7 @@ class Speaking:
         ]
 
 
-def test_an_only_question_says_and_keeps_what_it_did_before_there_were_several() -> None:
+def test_a_single_query_keeps_its_earlier_message_and_journal_format() -> None:
     """A folder of an earlier version goes on: its frames and its journal have no names in them."""
     only = QueryMultiplexer({"": Speaking()}).handle(TimerFired(START))
     assert only == [
@@ -113,8 +117,8 @@ def test_an_only_question_says_and_keeps_what_it_did_before_there_were_several()
         SetTimer("/later", 3),
     ]
     assert QueryMultiplexer({"": Speaking()}).handle(TimerFired("/later")) == only
-    named = QueryMultiplexer({"load": Speaking()}).handle(TimerFired(START))
-    assert named[:2] == [
+    wrapped = QueryMultiplexer({"load": Speaking()}).handle(TimerFired(START))
+    assert wrapped[:2] == [
         Send(ALL_PARTIES[0], QuestionMessage("load", RollCall(1))),
         Persist(QuestionRecord("load", ReputationsUpdated(2))),
     ]
@@ -126,7 +130,7 @@ def test_an_only_question_says_and_keeps_what_it_did_before_there_were_several()
     )
 
 
-def test_a_journal_keeps_what_each_question_needs() -> None:
+def test_a_journal_keeps_the_records_of_each_query() -> None:
     """Records of one question are never read by another."""
     records = [
         QuestionRecord("a", ReputationsUpdated(1)),
@@ -134,16 +138,16 @@ def test_a_journal_keeps_what_each_question_needs() -> None:
         QuestionRecord("a", ReputationsUpdated(2)),
         ReputationsUpdated(9),
     ]
-    kept = retention_for(("a", "b"), party.records_to_retain)(records)
-    assert kept == [
+    retained = retention_for(("a", "b"), party.records_to_retain)(records)
+    assert retained == [
         QuestionRecord("a", ReputationsUpdated(2)),
         QuestionRecord("b", ReputationsUpdated(5)),
     ]
-    assert records_of("a", kept) == [ReputationsUpdated(2)]
+    assert records_of("a", retained) == [ReputationsUpdated(2)]
     assert records_of("", records) == [ReputationsUpdated(9)]
 
 
-def test_what_is_wrong_with_questions_is_said_at_once() -> None:
+def test_errors_of_all_queries_are_reported_together() -> None:
     several = file_with(
         asked("load", "mean", tiers=("street",)),
         asked("load", "median", sources=("meter-9",), every_s=7),
@@ -152,12 +156,15 @@ def test_what_is_wrong_with_questions_is_said_at_once() -> None:
     )
     with pytest.raises(ConfigError) as caught:
         check_committee(several, "committee.toml")
-    found = [(one.where, one.problem) for one in caught.value.findings]
-    assert ("committee.toml, question load, key tiers", "has 'street'") in found
+    errors = [(finding.where, finding.problem) for finding in caught.value.findings]
+    assert ("committee.toml, question load, key tiers", "has 'street'") in errors
     assert (
         "committee.toml, question load, key sources",
         "has 'meter-9', which is not a source",
-    ) in (found)
-    assert ("committee.toml, question ../x, key name", "is '../x'") in found
-    assert ("committee.toml, question load, key every_s", "is 7") in found
-    assert ("committee.toml, question few, key source", "1 sources, at least 2 are needed") in found
+    ) in (errors)
+    assert ("committee.toml, question ../x, key name", "is '../x'") in errors
+    assert ("committee.toml, question load, key every_s", "is 7") in errors
+    assert (
+        "committee.toml, question few, key source",
+        "1 sources, at least 2 are needed",
+    ) in errors

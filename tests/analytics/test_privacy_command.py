@@ -1,4 +1,4 @@
-"""``veilgrid aggregate --epsilon``: what a person asks for is what is released and counted."""
+"""``veilgrid aggregate --epsilon`` releases and charges the requested guarantee."""
 
 import itertools
 import json
@@ -35,22 +35,22 @@ def readings(count: int, bad: bool = True) -> Readings:
 def released(
     function: str, privacy: PrivacySettings, count: int = 30, **changed: Any
 ) -> tuple[dict[str, Any], list[str]]:
-    told: list[str] = []
+    notices: list[str] = []
     question = AggregateSpec(function=function, **changed)
     read = readings(count)
-    report, _ = private_aggregate(read, question, privacy, HERE, TrustSettings(), told.append)
-    return report, told
+    report, _ = private_aggregate(read, question, privacy, HERE, TrustSettings(), notices.append)
+    return report, notices
 
 
 @pytest.mark.parametrize("function", ["sum", "mean", "weighted-mean"])
-def test_a_noisy_figure_says_what_it_promises(function: str) -> None:
-    report, told = released(function, PrivacySettings(epsilon=1.0, delta=1e-6))
+def test_a_noisy_result_states_its_guarantee(function: str) -> None:
+    report, notices = released(function, PrivacySettings(epsilon=1.0, delta=1e-6))
     privacy = report["privacy"]
     assert (privacy["epsilon"], privacy["delta"]) == (1.0, 1e-6)
     assert privacy["noise_sd"] > 0
     assert privacy["budget"] is None
     assert report["accepted"] == 28
-    assert {one["source"] for one in report["rejected"]} == {"s0", "s1"}
+    assert {rejection["source"] for rejection in report["rejected"]} == {"s0", "s1"}
     low, high = report["confidence_interval"]
     assert high - low == pytest.approx(2 * 1.96 * privacy["noise_sd"], rel=1e-3)
     values = [v for v in readings(30).values[2:] if v is not None]
@@ -59,12 +59,12 @@ def test_a_noisy_figure_says_what_it_promises(function: str) -> None:
     # One of 30 within 0..10 can move the sum by 10; 4.22 times that is the least noise.
     if function == "sum":
         assert privacy["noise_sd"] == pytest.approx(42.2, rel=0.01)
-    assert "predicted error" in told[0]
-    assert any("30 devices" in one for one in told)
+    assert "predicted error" in notices[0]
+    assert any("30 devices" in notice for notice in notices)
 
 
 @pytest.mark.parametrize("function", ["median", "trimmed-mean", "cvar"])
-def test_figures_from_a_noisy_histogram_lie_within_the_bounds(function: str) -> None:
+def test_results_from_a_noisy_histogram_lie_within_the_bounds(function: str) -> None:
     report, _ = released(function, PrivacySettings(epsilon=8.0, delta=1e-3), 60)
     assert 0 <= report["value"] <= 10
     assert report["privacy"]["noise_unit"] == "devices a bin"
@@ -76,7 +76,7 @@ def test_the_delta_of_many_devices_is_small() -> None:
     assert report["privacy"]["delta"] == 1e-6
 
 
-def test_a_budget_gives_the_same_value_again_and_then_refuses(tmp_path: Path) -> None:
+def test_a_budget_gives_the_same_value_again_and_then_rejects(tmp_path: Path) -> None:
     path = tmp_path / "budget"
     privacy = PrivacySettings(epsilon=1.0, delta=1e-6, budget=path, day="2026-06-15")
     first, _ = released("mean", privacy)
@@ -92,7 +92,7 @@ def test_a_budget_gives_the_same_value_again_and_then_refuses(tmp_path: Path) ->
     assert b"s17" not in path.read_bytes()
 
 
-def test_releases_share_a_promise(tmp_path: Path) -> None:
+def test_releases_share_a_guarantee(tmp_path: Path) -> None:
     """Three of three fit the day, a fourth does not."""
     privacy = PrivacySettings(epsilon=1.0, delta=1e-6, releases=3, budget=tmp_path / "b", day="d")
     for function in ("sum", "mean", "weighted-mean"):
@@ -102,13 +102,13 @@ def test_releases_share_a_promise(tmp_path: Path) -> None:
         released("median", privacy, 12)
 
 
-def test_options_that_make_no_sense_are_named_together() -> None:
+def test_invalid_options_are_reported_together() -> None:
     with pytest.raises(InputError) as found:
         aggregate("unread.csv", "sum", delta=1e-6, budget="b", noise="local")
-    assert {one.where for one in found.value.findings} == {"--delta", "--budget", "--noise"}
+    assert {finding.where for finding in found.value.findings} == {"--delta", "--budget", "--noise"}
     with pytest.raises(InputError) as found:
         aggregate("unread.csv", "sum", epsilon=-1.0, delta=0.9, noise="loud", day="d", history="h")
-    assert {one.where for one in found.value.findings} == {
+    assert {finding.where for finding in found.value.findings} == {
         "--epsilon",
         "--delta",
         "--noise",
@@ -117,7 +117,7 @@ def test_options_that_make_no_sense_are_named_together() -> None:
     }
 
 
-def test_the_variance_is_refused() -> None:
+def test_the_variance_is_rejected() -> None:
     with pytest.raises(InputError, match="ask for quantile"):
         released("variance", PrivacySettings(epsilon=1.0))
 
@@ -128,7 +128,7 @@ def test_a_report_is_plain_json() -> None:
     assert report["privacy"]["mechanism"] == "skellam"
 
 
-def test_the_command_prints_the_error_before_and_the_promise_with_the_figure(
+def test_the_command_prints_the_error_before_and_the_guarantee_with_the_result(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     """Through the command itself: keys, files, the second call, the refusal."""
@@ -137,17 +137,17 @@ def test_the_command_prints_the_error_before_and_the_promise_with_the_figure(
     path.write_text("\n".join(["source,value,tier,lower,upper", *rows]) + "\n")
     command = ["aggregate", str(path), "--function", "mean", "--epsilon", "1", "--delta", "1e-6"]
     budget = ["--budget", str(tmp_path / "budget"), "--day", "2026-06-15"]
-    found = []
+    outputs = []
     for _ in range(2):
         code, out, err = call(capsys, *command, *budget, "--json", "--out", str(tmp_path / "out"))
         assert code == 0
         assert "predicted error" in err
-        found.append(json.loads(out))
-    assert found[0]["value"] == found[1]["value"]
-    assert {"epsilon", "delta", "noise_sd"} <= set(found[0]["privacy"])
-    assert found[1]["privacy"]["budget"]["repeated"]
+        outputs.append(json.loads(out))
+    assert outputs[0]["value"] == outputs[1]["value"]
+    assert {"epsilon", "delta", "noise_sd"} <= set(outputs[0]["privacy"])
+    assert outputs[1]["privacy"]["budget"]["repeated"]
     assert (tmp_path / "out" / "aggregate.json").is_file()
-    spent = found[1]["privacy"]["budget"]
+    spent = outputs[1]["privacy"]["budget"]
     assert spent["course"] == [[1, spent["spent_epsilon"]]]
     page = (tmp_path / "out" / "report.html").read_text(encoding="utf-8")
     assert "Budget of 2026-06-15: 1 of 1 spent" in page
@@ -166,7 +166,7 @@ def test_the_command_prints_the_error_before_and_the_promise_with_the_figure(
     assert all(name in err for name in ("--delta", "--budget"))
 
 
-def test_the_picture_of_a_busy_day_ends_at_what_is_spent() -> None:
+def test_the_budget_chart_ends_at_the_spent_epsilon() -> None:
     """A dozen points, the last of which is all that counts; rising all the way."""
     from veilgrid.report.dp_page import _spent
 
@@ -178,8 +178,13 @@ def test_the_picture_of_a_busy_day_ends_at_what_is_spent() -> None:
     assert len(course) <= 12
     assert course[-1] == (30, budget.loss("today").epsilon(1e-6))
     assert all(a[1] < b[1] for a, b in itertools.pairwise(course))
-    told = {"day": "today", "allowed_epsilon": 10.0, "allowed_delta": 1e-6, "course": course}
-    line = _spent(told | {"spent_epsilon": course[-1][1]}).figure["data"][0]
+    budget_state = {
+        "day": "today",
+        "allowed_epsilon": 10.0,
+        "allowed_delta": 1e-6,
+        "course": course,
+    }
+    line = _spent(budget_state | {"spent_epsilon": course[-1][1]}).figure["data"][0]
     assert line["x"][0] == line["y"][0] == 0
     assert line["x"][-1] == 30
 
@@ -188,6 +193,6 @@ def call(capsys: pytest.CaptureFixture[str], *arguments: str) -> tuple[int, str,
     capsys.readouterr()
     with pytest.raises(SystemExit) as ended:
         main(list(arguments))
-    told = capsys.readouterr()
+    captured = capsys.readouterr()
     assert isinstance(ended.value.code, int)
-    return ended.value.code, told.out, told.err
+    return ended.value.code, captured.out, captured.err

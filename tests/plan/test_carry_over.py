@@ -1,4 +1,4 @@
-"""A day begins with the energy that the day before left stored."""
+"""A day starts with the previous day's final stored energy."""
 
 from dataclasses import replace
 
@@ -47,9 +47,9 @@ def test_two_days_in_a_row_are_no_cheaper_than_both_planned_at_once(scenario) ->
             if device.kind in ("pv", "wind", "generator", "battery")
         ),
     )
-    kept = {device.name for device in both.devices}
+    names = {device.name for device in both.devices}
     days = [
-        replace(day, devices=tuple(one for one in day.devices if one.name in kept))
+        replace(day, devices=tuple(device for device in day.devices if device.name in names))
         for day in (scenario, second)
     ]
     apart = [veilgrid.plan_day(day, "central").cost for day in days]
@@ -59,29 +59,29 @@ def test_two_days_in_a_row_are_no_cheaper_than_both_planned_at_once(scenario) ->
     assert 2.0 * again < optimum - 1.0, "the files' own energy each day is worth something here"
 
 
-def test_the_next_day_begins_with_what_was_left_and_says_so(scenario) -> None:
+def test_the_next_day_starts_with_the_carried_energy_and_warns(scenario) -> None:
     assert battery(scenario).energy_initial_mwh > 0.0
     plan = veilgrid.plan_day(scenario, "central")
     stored = stored_at_end(plan.tables()["devices"])
     following = begun_after(scenario, stored, "monday")
     left = stored[battery(scenario).name]
     assert battery(following).energy_initial_mwh == pytest.approx(left, abs=1e-9)
-    told = str(following.remarks[-1])
-    assert "monday" in told
-    assert "--energy-from-files" in told
+    warning = str(following.remarks[-1])
+    assert "monday" in warning
+    assert "--energy-from-files" in warning
 
 
-def test_what_a_day_cannot_begin_with_is_said_and_not_planned(scenario) -> None:
+def test_an_infeasible_initial_energy_is_reported_and_not_used(scenario) -> None:
     """A battery that must end full within one hour cannot begin empty."""
-    own = battery(scenario)
-    full = replace(own, energy_initial_mwh=own.energy_max_mwh, energy_final_min_mwh=1.1)
+    device = battery(scenario)
+    full = replace(device, energy_initial_mwh=device.energy_max_mwh, energy_final_min_mwh=1.1)
     short = replace(scenario, devices=(replace(full, charge_max_mw=0.01),))
-    following = begun_after(short, {own.name: 0.0}, "monday")
-    assert battery(following).energy_initial_mwh == own.energy_max_mwh
+    following = begun_after(short, {device.name: 0.0}, "monday")
+    assert battery(following).energy_initial_mwh == device.energy_max_mwh
     assert "charging all the time" in str(following.remarks[-1])
 
 
-def test_after_a_day_without_a_plan_the_files_hold(scenario) -> None:
+def test_after_a_day_without_a_plan_the_files_values_apply(scenario) -> None:
     following = begun_after(scenario, {}, "monday")
     assert following.devices == scenario.devices
     assert "without a plan" in str(following.remarks[-1])

@@ -1,4 +1,4 @@
-"""Rounds of a market by the verb: bidders come and go, weights last, nothing is lost in a crash."""
+"""Consecutive rounds of `veilgrid market`: changing bidders, stored weights and crashes."""
 
 import json
 import signal
@@ -36,10 +36,12 @@ def written(folder: Path, number: int, *, extra: Sequence[str] = (), but: str = 
 
 
 def called(*arguments: object) -> dict[str, Any]:
-    done = CliRunner().invoke(market, [*(str(one) for one in arguments), "--json", "--seed", "1"])
+    done = CliRunner().invoke(
+        market, [*(str(argument) for argument in arguments), "--json", "--seed", "1"]
+    )
     assert done.exit_code == 0, done.output
-    found: dict[str, Any] = json.loads(done.stdout)
-    return found
+    output: dict[str, Any] = json.loads(done.stdout)
+    return output
 
 
 def test_a_spoof_weighs_a_tenth_in_the_next_round_and_recovers(tmp_path: Path) -> None:
@@ -48,9 +50,9 @@ def test_a_spoof_weighs_a_tenth_in_the_next_round_and_recovers(tmp_path: Path) -
         written(tmp_path, 2, extra=["mallory,buy,40,3", "late,sell,15,2"], but="b0"),
         written(tmp_path, 3, extra=["mallory,buy,40,3", "late,sell,15,2"]),
     ]
-    found = called(*files, "--out", tmp_path / "out")
-    first, second, third = found["rounds"]
-    assert [one["number"] for one in found["rounds"]] == [1, 2, 3]
+    output = called(*files, "--out", tmp_path / "out")
+    first, second, third = output["rounds"]
+    assert [round_["number"] for round_ in output["rounds"]] == [1, 2, 3]
     assert {key: first["flags"][0][key] for key in ("participant", "kind")} == {
         "participant": "mallory",
         "kind": "spoof",
@@ -60,18 +62,18 @@ def test_a_spoof_weighs_a_tenth_in_the_next_round_and_recovers(tmp_path: Path) -
     assert second["weights"] == [{"participant": "mallory", "weight": pytest.approx(0.1)}]
     assert third["weights"] == [{"participant": "mallory", "weight": pytest.approx(0.14)}]
     bought = {
-        one["number"]: trade["quantity"]
-        for one in found["rounds"]
-        for trade in one["trades"]
+        round_["number"]: trade["quantity"]
+        for round_ in output["rounds"]
+        for trade in round_["trades"]
         if trade["participant"] == "mallory"
     }
     assert bought[1] < 12, "bound to its cap at once"
     assert bought[2] == pytest.approx(0.3)
     assert bought[3] == pytest.approx(0.42)
-    assert found["volume"] == pytest.approx(sum(one["volume"] for one in found["rounds"]))
-    assert found["flags"][0]["round"] == 1
-    assert round(sum(trade["payment"] for trade in found["trades"]), 5) == 0
-    for one in found["rounds"]:
+    assert output["volume"] == pytest.approx(sum(round_["volume"] for round_ in output["rounds"]))
+    assert output["flags"][0]["round"] == 1
+    assert round(sum(trade["payment"] for trade in output["trades"]), 5) == 0
+    for one in output["rounds"]:
         money = [round(1e6 * trade["payment"]) for trade in one["trades"]]
         assert sum(money) == 0
     page = (tmp_path / "out" / "report.html").read_text(encoding="utf-8")
@@ -85,29 +87,29 @@ def test_weights_last_in_a_history_and_are_those_of_several_files_at_once(tmp_pa
         written(tmp_path, 2, extra=["mallory,buy,40,3"]),
     ]
     at_once = called(*files)
-    kept = tmp_path / "past.sqlite"
+    history_path = tmp_path / "past.sqlite"
     one_by_one = []
     for place, path in enumerate(files):
         done = CliRunner().invoke(
-            market, [str(path), "--history", str(kept), "--json", "--seed", str(1 + place)]
+            market, [str(path), "--history", str(history_path), "--json", "--seed", str(1 + place)]
         )
         one_by_one += json.loads(done.stdout)["rounds"]
-    for one, other in zip(at_once["rounds"], one_by_one, strict=True):
+    for together, other in zip(at_once["rounds"], one_by_one, strict=True):
         for key in ("number", "price", "volume", "trades", "flags", "weights", "joined", "left"):
-            assert one[key] == other[key], key
-    with MarketHistory(kept) as history:
+            assert together[key] == other[key], key
+    with MarketHistory(history_path) as history:
         assert [state for _, _, state in history.rounds()] == ["done", "done"]
         assert history.flags() == [(1, "mallory", "spoof")]
         assert history.weights() == {"mallory": pytest.approx(0.14)}
 
 
-def test_findings_of_all_files_are_told_before_any_round_runs(tmp_path: Path) -> None:
+def test_errors_of_all_files_are_reported_before_any_round_runs(tmp_path: Path) -> None:
     files = [
         written(tmp_path, 1, extra=["x,by,1,1"]),
         written(tmp_path, 2, extra=["y,buy,1,-1", "z,buy,1"]),
     ]
-    kept = tmp_path / "past.sqlite"
-    done = CliRunner().invoke(market, [*map(str, files), "--history", str(kept), "--json"])
+    history_path = tmp_path / "past.sqlite"
+    done = CliRunner().invoke(market, [*map(str, files), "--history", str(history_path), "--json"])
     assert done.exit_code == 2
     for part in (
         "bids_1.csv row 66, column side",
@@ -115,15 +117,15 @@ def test_findings_of_all_files_are_told_before_any_round_runs(tmp_path: Path) ->
         "bids_2.csv row 67",
     ):
         assert part in done.stderr
-    assert not kept.exists(), "nothing began"
-    found = called(*files, "--skip-bad-rows")
-    assert [len(one["rejected"]) for one in found["rounds"]] == [1, 2]
-    names = [one["participant"] for one in found["rounds"][1]["rejected"]]
+    assert not history_path.exists(), "nothing began"
+    output = called(*files, "--skip-bad-rows")
+    assert [len(entry["rejected"]) for entry in output["rounds"]] == [1, 2]
+    names = [rejection["participant"] for rejection in output["rounds"][1]["rejected"]]
     assert sorted(names) == ["67", "y"]
-    assert all(one["volume"] > 0 and one["weights"] == [] for one in found["rounds"])
+    assert all(entry["volume"] > 0 and entry["weights"] == [] for entry in output["rounds"])
 
 
-def test_a_history_of_something_else_is_refused_and_damage_is_said(tmp_path: Path) -> None:
+def test_a_foreign_or_damaged_history_is_rejected(tmp_path: Path) -> None:
     other = tmp_path / "other.sqlite"
     with RoundHistory(other):
         pass
@@ -160,7 +162,7 @@ def test_a_round_that_ends_twice_counts_once_and_a_failed_one_changes_nothing(
         assert history.reserve("c.csv") == 3
 
 
-def test_a_full_disk_is_named_and_the_round_before_stays(tmp_path: Path) -> None:
+def test_a_full_disk_is_reported_and_the_previous_round_stays(tmp_path: Path) -> None:
     """SQLite rolls back by itself then; a second rollback must not hide what happened."""
     with MarketHistory(tmp_path / "h.sqlite") as history:
         history.complete(history.reserve("a.csv"), {}, ["a"], [], {"a": 0.5})
@@ -191,7 +193,7 @@ with MarketHistory(sys.argv[1]) as history:
 
 def test_killed_at_any_moment_the_weights_are_those_of_one_whole_round(tmp_path: Path) -> None:
     """SIGKILL while rounds are written: weights, members and flags agree, no number twice."""
-    path, told = tmp_path / "h.sqlite", 0
+    path, completed = tmp_path / "h.sqlite", 0
     for pause in (0.0, 0.011, 0.023, 0.037, 0.05):
         writer = subprocess.Popen(
             [sys.executable, "-c", _WRITER, str(path)], stdout=subprocess.PIPE, text=True
@@ -203,8 +205,8 @@ def test_killed_at_any_moment_the_weights_are_those_of_one_whole_round(tmp_path:
         numbers += [int(line) for line in writer.stdout.read().split()]
         writer.wait()
         writer.stdout.close()
-        assert numbers[0] > told, "a number is never used twice"
-        told = numbers[-1]
+        assert numbers[0] > completed, "a number is never used twice"
+        completed = numbers[-1]
         with MarketHistory(path) as history:
             done = [number for number, _, state in history.rounds() if state == "done"]
             weights = set(history.weights().values())
@@ -233,32 +235,32 @@ def test_whatever_the_bids_a_committee_harms_nobody_and_trades_the_optimum(
                 lines.append(f"{side}{k},{side},{limit},{amount},{weight}")
     path = tmp_path_factory.mktemp("any") / "bids.csv"
     path.write_text("\n".join(lines) + "\n", encoding="utf-8")
-    found = called(path)
-    if found["rule"] == "uniform-price":
-        assert found["welfare"] >= 0.999 * found["welfare_optimum"] - 1e-6
-    assert found["welfare"] <= found["welfare_optimum"] + 1e-6
-    assert sum(round(1e6 * trade["payment"]) for trade in found["trades"]) == 0
+    output = called(path)
+    if output["rule"] == "uniform-price":
+        assert output["welfare"] >= 0.999 * output["welfare_optimum"] - 1e-6
+    assert output["welfare"] <= output["welfare_optimum"] + 1e-6
+    assert sum(round(1e6 * trade["payment"]) for trade in output["trades"]) == 0
     signed = {"buy": 1, "sell": -1}
-    volume = sum(signed[one["side"]] * one["quantity"] for one in found["trades"])
+    volume = sum(signed[trade["side"]] * trade["quantity"] for trade in output["trades"])
     assert volume == pytest.approx(0, abs=1e-9)
-    for trade in found["trades"]:
+    for trade in output["trades"]:
         sign = signed[trade["side"]]
         willing = sum(
             amount
             for limit, amount in sent[(trade["participant"], trade["side"])]
-            if sign * (limit - found["price"]) >= -found["tick"]
+            if sign * (limit - output["price"]) >= -output["tick"]
         )
         assert 0 < trade["quantity"] <= willing + 1e-6
 
 
 @pytest.mark.parametrize(("count", "rule"), [(29, "trade-reduction"), (30, "uniform-price")])
-def test_thirty_a_side_is_where_the_rule_changes(tmp_path: Path, count: int, rule: str) -> None:
+def test_the_rule_changes_at_thirty_bidders_per_side(tmp_path: Path, count: int, rule: str) -> None:
     """Buyers are fewer here; what trade reduction costs is told beside what was possible."""
     lines = [f"b{k},buy,{30 + k if k < 20 else 5},1" for k in range(count)]
     lines += [f"s{k},sell,{10 if k < 20 else 70},1" for k in range(40)]
     path = tmp_path / "bids.csv"
     path.write_text("\n".join([HEADER, *lines]) + "\n", encoding="utf-8")
-    found = called(path)
-    assert found["rule"] == rule
-    is_less = found["welfare"] < found["welfare_optimum"] - 1e-9
+    output = called(path)
+    assert output["rule"] == rule
+    is_less = output["welfare"] < output["welfare_optimum"] - 1e-9
     assert is_less == (rule == "trade-reduction")

@@ -1,4 +1,4 @@
-"""Readings that count on, and a coordinator that hands parties something else than it got."""
+"""Readings that stay valid across rounds, also with a malicious coordinator."""
 
 import struct
 from collections.abc import Callable
@@ -8,7 +8,7 @@ from typing import Any
 import msgspec
 import pytest
 
-from tests.committee.test_standing_committee import run
+from tests.committee.test_service import run
 from tests.support.standing_committee import (
     COORDINATOR,
     Played,
@@ -34,87 +34,94 @@ OPENING = wire.Opening(1, b"", (1, 2, 3), 1, 60)
 class Meddling(Played):
     """Changes what it sends to parties; None is not sent."""
 
-    def __init__(self, *given: Any, change: Callable[[Send], Any] = lambda one: one.message):
-        super().__init__(*given)
+    def __init__(
+        self, *arguments: Any, change: Callable[[Send], Any] = lambda effect: effect.message
+    ):
+        super().__init__(*arguments)
         self.change, self.lapsed = change, set()
 
     def handle(self, event: Event) -> list[Effect]:
-        kept = []
+        retained = []
         for effect in super().handle(event):
             match effect:
                 case Decide(Lapsed(sources)):
                     self.lapsed |= set(sources)
                 case Send(to) if (message := self.change(effect)) is not None:
-                    kept.append(Send(to, message))
-            kept += [] if isinstance(effect, Send) else [effect]
-        return kept
+                    retained.append(Send(to, message))
+            retained += [] if isinstance(effect, Send) else [effect]
+        return retained
 
 
 def test_a_reading_counts_until_it_is_replaced_or_too_old() -> None:
     changes = [{"meter-0": 3.0}, {"meter-1": 99.0}, {}, {"meter-1": -1.0}, {}]
     played = Meddling(agreed_on("sum", 4, 3, hold_s=240), [FIRST, *changes])
     figures = run(played)
-    assert [one["value"] for one in figures] == [15, 17, 15, 15, 14, 2]
-    assert [len(one["renewed"]) for one in figures] == [4, 1, 1, 0, 1, 0]
-    assert [one["source"] for one in figures[3]["rejected"]] == ["meter-1"]
+    assert [figure["value"] for figure in figures] == [15, 17, 15, 15, 14, 2]
+    assert [len(figure["renewed"]) for figure in figures] == [4, 1, 1, 0, 1, 0]
+    assert [rejection["source"] for rejection in figures[3]["rejected"]] == ["meter-1"]
     assert played.lapsed == {"meter-2", "meter-3"}
 
 
 @pytest.mark.parametrize(("ended", "times"), [([120], [60, 120]), ([120, 180], [60, 180])])
-def test_the_last_interval_that_ends_during_a_round_has_its_figure_after_it(
+def test_the_last_interval_that_ends_during_a_round_has_its_result_after_it(
     ended: list[int], times: list[int]
 ) -> None:
     class Slow(Played):
         def handle(self, event: Event) -> list[Effect]:
             is_now = event == TimerFired("window1")
-            late = [Send(COORDINATOR, Due(one)) for one in ended if is_now]
+            late = [Send(COORDINATOR, Due(outcome)) for outcome in ended if is_now]
             return [*late, *super().handle(event)]
 
     figures = run(Slow(agreed_on("sum", 4, 3, hold_s=240), [FIRST]))
-    assert [(one["time"], one["value"]) for one in figures] == [(one, 15) for one in times]
+    assert [(figure["time"], figure["value"]) for figure in figures] == [
+        (figure, 15) for figure in times
+    ]
 
 
 def test_a_coordinator_cannot_make_a_reading_count_for_longer() -> None:
     """It calls nobody silent, and hands an old message in again."""
     old: list[Submission] = []
 
-    def change(one: Send) -> Any:
-        match one.message:
+    def change(send: Send) -> Any:
+        match send.message:
             case Sent(session):
                 return Sent(session, [])
             case Submission(client="meter-3") as said:
                 old.append(said)
                 return old[0]
-        return one.message
+        return send.message
 
     last = {"meter-0": 1.0, "meter-1": 2.0, "meter-3": 5.0}
     agreed = agreed_on("sum", 4, 3, hold_s=240)
     figures = run(Meddling(agreed, [FIRST, {}, {}, {}, {}, last], change=change))
-    assert [one["value"] for one in figures] == [15] * 5 + [3]
+    assert [figure["value"] for figure in figures] == [15] * 5 + [3]
     assert wire.mark_of(old[-1].correction) not in figures[-1]["renewed"]
 
 
-def test_a_party_that_is_told_to_forget_gets_the_readings_from_the_others() -> None:
-    def change(one: Send) -> Any:
-        is_misled = isinstance(one.message, Sent) and one.to == "p2"
-        return Sent(one.message.session, list(FIRST)) if is_misled else one.message
+def test_a_party_that_is_made_to_forget_gets_the_readings_from_the_others() -> None:
+    def change(send: Send) -> Any:
+        is_misled = isinstance(send.message, Sent) and send.to == "p2"
+        return Sent(send.message.session, list(FIRST)) if is_misled else send.message
 
     played = Meddling(agreed_on("sum", 4, 3, hold_s=240), [FIRST, {}, {}], change=change)
-    assert [one["value"] for one in run(played)] == [15] * 3
+    assert [result["value"] for result in run(played)] == [15] * 3
 
 
 def test_readings_are_kept_though_the_coordinator_is_too_busy_to_close_a_round() -> None:
-    def change(one: Send) -> Any:
-        is_lost = isinstance(one.message, Sent) or (
-            isinstance(one.message, Submission) and one.to == "p3"
+    def change(send: Send) -> Any:
+        is_lost = isinstance(send.message, Sent) or (
+            isinstance(send.message, Submission) and send.to == "p3"
         )
-        return None if is_lost else one.message
+        return None if is_lost else send.message
 
     played = Meddling(agreed_on("sum", 4, 3, hold_s=240), [FIRST, {}], change=change)
-    assert [(one["value"], len(one["renewed"])) for one in run(played)] == [(15, 4), (15, 0)]
+    assert [(result["value"], len(result["renewed"])) for result in run(played)] == [
+        (15, 4),
+        (15, 0),
+    ]
 
 
-def test_sources_are_asked_anew_when_a_party_has_lost_their_readings() -> None:
+def test_sources_are_asked_again_when_a_party_has_lost_their_readings() -> None:
     agreed = agreed_on("sum", 4, 3, hold_s=240)
     makes = parties_of(agreed)
 
@@ -127,12 +134,12 @@ def test_sources_are_asked_anew_when_a_party_has_lost_their_readings() -> None:
                 case Received(_, RoundTime(number=2)):
                     self.party = makes["p1"](self.records)
             effects = self.party.handle(event)
-            self.records += [one.record for one in effects if isinstance(one, Persist)]
+            self.records += [effect.record for effect in effects if isinstance(effect, Persist)]
             return effects
 
     played = Meddling(agreed, [FIRST, FIRST, {}])
     parties = {name: make(()) for name, make in makes.items()} | {"p1": Restarted()}
-    assert [one["value"] for one in run(played, parties)] == [15] * 3
+    assert [result["value"] for result in run(played, parties)] == [15] * 3
     assert played.lapsed == set(FIRST)
 
 
@@ -145,29 +152,29 @@ def _admitted(party: Any, joining: wire.Joining) -> Any:
 def test_a_source_notices_that_one_party_was_given_other_keys(is_honest: bool) -> None:
     """Who ran init has the invitation. That party's seeds would be shown to its accomplice."""
     agreed = agreed_on("sum", 4, 3)
-    own = Source(agreed, "meter-0").joining(OPENING)
-    other = own if is_honest else Source(agreed, "meter-0", "a thief's").joining(OPENING)
+    genuine = Source(agreed, "meter-0").joining(OPENING)
+    other = genuine if is_honest else Source(agreed, "meter-0", "a thief's").joining(OPENING)
     parties = [make(()) for make in parties_of(agreed).values()]
-    given = zip(parties, (own, own, other), strict=True)
-    receipts = tuple(_admitted(party, joining).receipt for party, joining in given)
+    deliveries = zip(parties, (genuine, genuine, other), strict=True)
+    receipts = tuple(_admitted(party, joining).receipt for party, joining in deliveries)
     keys = tuple(keys_of(agreed).values())
     assert all(receipts)
-    assert wire.is_received(agreed.name, own, receipts, keys) == is_honest
-    assert not wire.is_received(agreed.name, own, receipts[:2], keys)
+    assert wire.is_received(agreed.name, genuine, receipts, keys) == is_honest
+    assert not wire.is_received(agreed.name, genuine, receipts[:2], keys)
 
 
 def test_a_source_that_is_made_to_register_again_has_the_same_keys(tmp_path: Path) -> None:
-    drawn = []
+    calls = []
     for scope in (b"these", b"these", b"others"):
         keys = OwnKeys(tmp_path / "meter.source")
         draw = keys.draws(scope)
-        drawn.append((draw(16), draw(16)))
+        calls.append((draw(16), draw(16)))
         keys.close()
-    assert drawn[0] == drawn[1]
-    assert len({*drawn[0], *drawn[2]}) == 4
+    assert calls[0] == calls[1]
+    assert len({*calls[0], *calls[2]}) == 4
 
 
-def test_a_held_reading_is_checked_once_and_its_successor_anew(
+def test_a_held_reading_is_checked_once_and_its_successor_separately(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """A source that was valid must not get an invalid reading through on that verdict."""
@@ -179,7 +186,7 @@ def test_a_held_reading_is_checked_once_and_its_successor_anew(
 
     monkeypatch.setattr(batch, "_valid", counting)
     played = Meddling(agreed_on("sum", 4, 3, hold_s=240), [FIRST, {}, {"meter-1": 99.0}, {}])
-    assert [one["value"] for one in run(played)] == [15, 15, 13, 13]
+    assert [result["value"] for result in run(played)] == [15, 15, 13, 13]
     assert checked == [4, 1]
 
 
@@ -193,8 +200,8 @@ def test_a_party_that_lies_in_the_check_of_new_readings_alone_is_left_out(
         lying.extend([mpc] * (mpc.me == 3 and len(data) == 1 and not lying))
         return check(mpc, layout, data, *more)
 
-    def bent(mpc: Engine, field: Any, said: Any) -> Any:
-        return gather(mpc, field, said ^ 1 if mpc in lying else said)
+    def bent(mpc: Engine, field: Any, message: Any) -> Any:
+        return gather(mpc, field, message ^ 1 if mpc in lying else message)
 
     monkeypatch.setattr(batch, "_valid", noting)
     monkeypatch.setattr(Engine, "_gather", bent)
@@ -220,8 +227,10 @@ def test_no_message_holds_a_reading_as_a_number_or_as_its_elements() -> None:
     run(played, {name: Tapped(make(())) for name, make in parties_of(agreed).items()})
     form, everything = agreed.form("meter-3"), b"".join(sent)
     steps = round(marked * form.scale)
-    elements = b"".join(one.to_bytes(16, "little") for one in elements_of(form, marked))
-    numbers = [one.to_bytes(8, "little") for one in (steps, steps - form.lower)]
+    elements = b"".join(element.to_bytes(16, "little") for element in elements_of(form, marked))
+    numbers = [number.to_bytes(8, "little") for number in (steps, steps - form.lower)]
     floats = [struct.pack(order, marked) for order in ("<d", ">d")]
     assert b"meter-3" in everything
-    assert not [one for one in (elements, *numbers, *floats, b"9.876543") if one in everything]
+    assert not [
+        pattern for pattern in (elements, *numbers, *floats, b"9.876543") if pattern in everything
+    ]

@@ -1,4 +1,4 @@
-"""Plans that devices can carry out: against a mixed-integer program of the whole day."""
+"""Integer decisions of devices, against a mixed-integer program of the whole day."""
 
 import os
 from dataclasses import replace
@@ -26,43 +26,43 @@ from veilgrid.scenario.folders import open_scenario
 from veilgrid.scenario.scenario import Scenario
 
 
-def _battery(draw: np.random.Generator, name: str, bus: BusId, count: int) -> Battery:
-    size = draw.uniform(0.004, 0.015)
-    reserve = size * draw.choice([0.0, 0.2])
+def _battery(rng: np.random.Generator, name: str, bus: BusId, count: int) -> Battery:
+    size = rng.uniform(0.004, 0.015)
+    reserve = size * rng.choice([0.0, 0.2])
     return Battery(
         name=name,
         bus=bus,
-        charge_max_mw=draw.uniform(0.002, 0.006),
-        discharge_max_mw=draw.uniform(0.002, 0.006),
+        charge_max_mw=rng.uniform(0.002, 0.006),
+        discharge_max_mw=rng.uniform(0.002, 0.006),
         energy_max_mwh=size,
         energy_min_mwh=reserve,
-        energy_initial_mwh=draw.uniform(reserve, size),
-        charge_efficiency=draw.uniform(0.85, 1.0),
-        discharge_efficiency=draw.uniform(0.85, 1.0),
-        cost_linear=float(draw.choice([0.0, 10.0])),
+        energy_initial_mwh=rng.uniform(reserve, size),
+        charge_efficiency=rng.uniform(0.85, 1.0),
+        discharge_efficiency=rng.uniform(0.85, 1.0),
+        cost_linear=float(rng.choice([0.0, 10.0])),
     )
 
 
-def _ev_charger(draw: np.random.Generator, name: str, bus: BusId, count: int) -> Battery:
-    start = int(draw.integers(0, count - 2))
-    stop = int(draw.integers(start + 2, count + 1))
-    power = draw.choice([0.0037, 0.011])
-    required = power * 0.9 * (stop - start) * draw.uniform(0.2, 0.8)
+def _ev_charger(rng: np.random.Generator, name: str, bus: BusId, count: int) -> Battery:
+    start = int(rng.integers(0, count - 2))
+    stop = int(rng.integers(start + 2, count + 1))
+    power = rng.choice([0.0037, 0.011])
+    required = power * 0.9 * (stop - start) * rng.uniform(0.2, 0.8)
     return ElectricVehicleCharger(
         name=name,
         bus=bus,
         charge_max_mw=power,
         p_min_mw=0.00138 if power < 0.01 else 0.00414,
         energy_required_mwh=required,
-        energy_max_mwh=required + draw.choice([0.005, 0.02]),
+        energy_max_mwh=required + rng.choice([0.005, 0.02]),
         window_start=start,
         window_end=stop,
         charge_efficiency=0.9,
     )
 
 
-def _flexible_load(draw: np.random.Generator, name: str, bus: BusId, count: int) -> FlexibleLoad:
-    runs = int(draw.integers(1, count))
+def _flexible_load(rng: np.random.Generator, name: str, bus: BusId, count: int) -> FlexibleLoad:
+    runs = int(rng.integers(1, count))
     return FlexibleLoad(
         name=name,
         bus=bus,
@@ -75,13 +75,13 @@ def _flexible_load(draw: np.random.Generator, name: str, bus: BusId, count: int)
     )
 
 
-def _heat_pump(draw: np.random.Generator, name: str, bus: BusId, count: int) -> HeatPump:
+def _heat_pump(rng: np.random.Generator, name: str, bus: BusId, count: int) -> HeatPump:
     return HeatPump(
         name=name,
         bus=bus,
         p_max_mw=0.003,
         p_min_mw=0.001,
-        heat_mw=draw.uniform(0.001, 0.005, count),
+        heat_mw=rng.uniform(0.001, 0.005, count),
         energy_max_mwh=0.012,
         energy_initial_mwh=0.006,
         energy_final_min_mwh=0.004,
@@ -89,14 +89,14 @@ def _heat_pump(draw: np.random.Generator, name: str, bus: BusId, count: int) -> 
     )
 
 
-def _generator(draw: np.random.Generator, name: str, bus: BusId, count: int) -> Generator:
-    cost = draw.uniform(50.0, 300.0)
+def _generator(rng: np.random.Generator, name: str, bus: BusId, count: int) -> Generator:
+    cost = rng.uniform(50.0, 300.0)
     power = {"p_min_mw": 0.004, "p_max_mw": 0.01, "can_be_off": True}
     return Generator(name=name, bus=bus, cost_linear=cost, **power)
 
 
-def _pv(draw: np.random.Generator, name: str, bus: BusId, count: int) -> Photovoltaic:
-    return Photovoltaic(name=name, bus=bus, available_mw=draw.uniform(0.0, 0.008, count))
+def _pv(rng: np.random.Generator, name: str, bus: BusId, count: int) -> Photovoltaic:
+    return Photovoltaic(name=name, bus=bus, available_mw=rng.uniform(0.0, 0.008, count))
 
 
 MADE = (_battery, _ev_charger, _flexible_load, _heat_pump, _generator, _pv)
@@ -104,7 +104,7 @@ MADE = (_battery, _ev_charger, _flexible_load, _heat_pump, _generator, _pv)
 
 def street(seed: int, home_count: int, *kinds) -> Scenario:
     """Draw a street of homes without limits, with prices that go below zero."""
-    draw, count = np.random.default_rng(seed), 8
+    rng, count = np.random.default_rng(seed), 8
     homes = [BusId(f"home-{k}") for k in range(home_count)]
     buses = [
         Bus(name=BusId("street"), kind="slack"),
@@ -121,14 +121,14 @@ def street(seed: int, home_count: int, *kinds) -> Scenario:
         slack_bus=BusId("street"),
         slack_voltage_pu=1.0,
     )
-    made = [kinds or [MADE[k] for k in draw.choice(len(MADE), 2, replace=False)] for _ in homes]
+    factories = [kinds or [MADE[k] for k in rng.choice(len(MADE), 2, replace=False)] for _ in homes]
     devices = [
-        make(draw, f"{make.__name__}-{home}-{k}", home, count)
-        for home, own in zip(homes, made, strict=True)
-        for k, make in enumerate(own)
+        make(rng, f"{make.__name__}-{home}-{k}", home, count)
+        for home, home_factories in zip(homes, factories, strict=True)
+        for k, make in enumerate(home_factories)
     ]
-    load = np.vstack([np.zeros(count), draw.uniform(0.0002, 0.003, (home_count, count))])
-    sell = draw.uniform(-300.0, 300.0, count).round(1)
+    load = np.vstack([np.zeros(count), rng.uniform(0.0002, 0.003, (home_count, count))])
+    sell = rng.uniform(-300.0, 300.0, count).round(1)
     return Scenario(
         name=f"street-{seed}",
         description="",
@@ -140,7 +140,7 @@ def street(seed: int, home_count: int, *kinds) -> Scenario:
         devices=tuple(devices),
         load_p_mw=load,
         load_q_mvar=0.0 * load,
-        buy=sell + draw.choice([0.0, 100.0]),
+        buy=sell + rng.choice([0.0, 100.0]),
         sell=sell,
     )
 
@@ -149,15 +149,19 @@ def checked(scenario: Scenario, scheme: str = "exchange") -> float:
     """Plan a day and hold it against the oracle; return what it costs too much, of the optimum."""
     plan = plan_day(scenario, scheme)
     cost, least = plan.day.cost(plan.outcome.setpoints), least_cost(scenario)
-    found, rounding = plan.certificate, 1e-6 * abs(least) + 1e-7
-    assert found is not None
-    assert found.is_accepted
+    certificate, rounding = plan.certificate, 1e-6 * abs(least) + 1e-7
+    assert certificate is not None
+    assert certificate.is_accepted
     assert plan.cost <= plan.cost_alone + 1e-5 * abs(plan.cost) + 1e-6
-    assert found.bound <= least + rounding + 1e-4 * abs(least)
-    assert least - rounding <= cost <= found.bound + found.gap * max(abs(cost), 0.01) + rounding
+    assert certificate.bound <= least + rounding + 1e-4 * abs(least)
+    assert (
+        least - rounding
+        <= cost
+        <= certificate.bound + certificate.gap * max(abs(cost), 0.01) + rounding
+    )
     for site, x in zip(plan.day.sites, plan.outcome.setpoints, strict=True):
-        for one, other in site.either:
-            assert not np.minimum(x[one : one + 8], x[other : other + 8]).any()
+        for first, other in site.either:
+            assert not np.minimum(x[first : first + 8], x[other : other + 8]).any()
         assert not ((x > 1e-9) & (x < site.least - 1e-9)).any()
     return (cost - least) / max(abs(least), 0.1)
 
@@ -178,7 +182,7 @@ def test_random_streets_are_within_their_certified_gap_and_most_are_optimal() ->
 
 
 @pytest.mark.parametrize("scheme", ["central", "ledger", "masked", "neighbour", "neighbour-ledger"])
-def test_every_scheme_makes_the_choices_of_devices(scheme) -> None:
+def test_every_scheme_makes_the_integer_decisions_of_devices(scheme) -> None:
     for seed in (1, 3):
         assert checked(street(seed, 2), scheme) <= 1e-4
 
@@ -187,19 +191,19 @@ def test_every_scheme_makes_the_choices_of_devices(scheme) -> None:
 def test_every_scheme_keeps_to_contracts(scheme) -> None:
     """One home sells dearer than it buys; what passes its meter goes one way all the same."""
     flat = np.full(8, 300.0)
-    own = Contract(bus=BusId("home-0"), buy=flat, sell=flat + 60.0, peak_price=100.0)
-    drawn = street(5, 2, _battery, _pv)
-    scenario = replace(drawn, buy=flat + 20.0 * np.arange(8) % 70.0, sell=flat - 240.0)
-    best, found = (
-        plan_day(replace(scenario, contracts=(own,)), one) for one in ("central", scheme)
+    contract = Contract(bus=BusId("home-0"), buy=flat, sell=flat + 60.0, peak_price=100.0)
+    base = street(5, 2, _battery, _pv)
+    scenario = replace(base, buy=flat + 20.0 * np.arange(8) % 70.0, sell=flat - 240.0)
+    best, plan = (
+        plan_day(replace(scenario, contracts=(contract,)), name) for name in ("central", scheme)
     )
-    assert found.is_as_wanted
-    assert found.certificate.bound <= best.cost + 1e-4
-    assert found.cost == pytest.approx(best.cost, rel=0.01)
+    assert plan.is_as_wanted
+    assert plan.certificate.bound <= best.cost + 1e-4
+    assert plan.cost == pytest.approx(best.cost, rel=0.01)
 
 
 @pytest.mark.parametrize("seed", [1, 3, 5])
-def test_a_home_that_chooses_before_it_bids_can_carry_out_any_plan_within_its_bid(seed) -> None:
+def test_a_home_that_decides_before_it_bids_can_carry_out_any_plan_within_its_bid(seed) -> None:
     """What `sealed` coordinates: no solution within such bids breaks a choice at any price."""
     day = street(seed, 2).day()
     bids = [with_own_choices(day, site) for site in day.sites]

@@ -1,4 +1,4 @@
-"""``veilgrid aggregate --feed``: paid once, published once, the same ever after."""
+"""``veilgrid aggregate --feed`` charges and publishes each interval exactly once."""
 
 import json
 import subprocess
@@ -40,7 +40,9 @@ def coarse(feed: Feed, readings: Any) -> Any:
 
 @pytest.mark.parametrize("way", WAYS)
 @pytest.mark.parametrize(("intervals", "per_day"), [(24, 24), (40, 12)])
-def test_what_a_feed_pays_covers_a_device_and_a_day(way: str, intervals: int, per_day: int) -> None:
+def test_the_charge_of_a_feed_covers_a_device_and_a_day(
+    way: str, intervals: int, per_day: int
+) -> None:
     """The change by any day of any device is no longer than what the ledger counted."""
     feed = feed_of(way, intervals, per_day)
     charge = feed.charge()
@@ -48,10 +50,10 @@ def test_what_a_feed_pays_covers_a_device_and_a_day(way: str, intervals: int, pe
     generator = np.random.default_rng(1)
     for start in range(0, intervals - per_day + 1, per_day):
         for _ in range(4):
-            one = generator.integers(0, 10**6, intervals)
-            other = one.copy()
+            readings = generator.integers(0, 10**6, intervals)
+            other = readings.copy()
             other[start : start + per_day] += generator.choice([900, 900, 0])
-            change = coarse(feed, other) - coarse(feed, one)
+            change = coarse(feed, other) - coarse(feed, readings)
             assert np.linalg.norm(change) <= charge.sensitivity
             for interval in range(intervals):
                 again = feed.charge_again(interval)
@@ -60,18 +62,18 @@ def test_what_a_feed_pays_covers_a_device_and_a_day(way: str, intervals: int, pe
 
 
 def in_the_clear(
-    asked: Any, committee: Any, inputs: Any, *, processes: bool = False
+    round_: Any, committee: Any, inputs: Any, *, processes: bool = False
 ) -> SecureResult:
     """Run the round on plain numbers, noise and all; as fast as tests need it."""
     del processes
     mpc = Plain(int.from_bytes(committee.randomness.octets(4), "little"))
     names = list(inputs)
-    rows = np.array([line or [7] * asked.layout.size for line in inputs.values()])
-    batch = plain_batch(mpc, asked.layout, rows, names)
-    numbers = mpc.run(release_interval(mpc, asked, batch))
+    rows = np.array([line or [7] * round_.layout.size for line in inputs.values()])
+    batch = plain_batch(mpc, round_.layout, rows, names)
+    numbers = mpc.run(release_interval(mpc, round_, batch))
     flags = {name: "invalid" if inputs[name] else "missing" for name in batch.flags}
     result = {
-        "numbers": [str(one) for one in numbers],
+        "numbers": [str(number) for number in numbers],
         "counted": np.flatnonzero(batch.is_counted).tolist(),
         "flags": flags,
     }
@@ -92,18 +94,18 @@ def called(capsys: pytest.CaptureFixture[str], *arguments: str) -> tuple[int, st
     capsys.readouterr()
     with pytest.raises(SystemExit) as ended:
         main(["aggregate", *arguments])
-    told = capsys.readouterr()
+    captured = capsys.readouterr()
     assert isinstance(ended.value.code, int)
-    return ended.value.code, told.out, told.err
+    return ended.value.code, captured.out, captured.err
 
 
 def options(tmp_path: Path, intervals: int = 6) -> list[str]:
     budget = ["--budget", str(tmp_path / "budget"), "--day", DAY, "--delta", "1e-6"]
-    asked = ["--feed", str(intervals), "--per-day", str(intervals), "--epsilon", "1"]
-    return ["--function", "sum", *asked, *budget, "--json"]
+    feed = ["--feed", str(intervals), "--per-day", str(intervals), "--epsilon", "1"]
+    return ["--function", "sum", *feed, *budget, "--json"]
 
 
-def test_a_feed_grows_keeps_what_it_said_and_is_paid_once(
+def test_a_feed_grows_keeps_its_releases_and_is_charged_once(
     tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Totals within their noise; old numbers for ever; the day's budget is gone for others."""
@@ -115,7 +117,7 @@ def test_a_feed_grows_keeps_what_it_said_and_is_paid_once(
     assert "predicted error" in err
     assert "interval" in err
     first = json.loads(out)
-    assert [one["interval"] for one in first["feed"]["each"]] == [1, 2]
+    assert [release["interval"] for release in first["feed"]["each"]] == [1, 2]
     assert first["privacy"]["budget"]["spent_epsilon"] <= 1
     truth = np.cumsum([sum(2 + (k + at) % 5 for k in range(40)) for at in (1, 2)])
     for one, right in zip(first["feed"]["each"], truth, strict=True):
@@ -142,7 +144,7 @@ def test_a_feed_grows_keeps_what_it_said_and_is_paid_once(
     assert "does not allow this release" in err
 
 
-def test_a_series_that_cannot_be_is_refused_at_once(
+def test_an_invalid_series_is_rejected_with_all_errors(
     tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(run_continual, "run_round", in_the_clear)
@@ -169,7 +171,7 @@ def test_a_series_that_cannot_be_is_refused_at_once(
     assert all(name in err for name in ("--feed", "--function", "--noise"))
 
 
-def test_what_was_begun_and_lost_costs_once_more_or_is_refused(
+def test_an_interrupted_release_is_charged_again_or_rejected(
     tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The first result may have been seen, so its repetition is not free."""
@@ -227,7 +229,7 @@ def test_a_process_killed_between_reserving_and_releasing_is_counted(
     report = json.loads(out)
     assert report["privacy"]["budget"]["spent_epsilon"] > before
     assert report["privacy"]["budget"]["releases"] == 3
-    one = report["feed"]["each"][0]
+    release = report["feed"]["each"][0]
     truth = sum(2 + (k + 1) % 5 for k in range(40))
-    assert abs(one["total"] - truth) <= 6 * one["noise_sd"]
+    assert abs(release["total"] - truth) <= 6 * release["noise_sd"]
     assert report["accepted"] == 40

@@ -1,4 +1,4 @@
-"""What rounds print for people: what to promise, who trades what, a unit at every number."""
+"""The terminal output of the analytics commands, with a unit at every number."""
 
 from pathlib import Path
 
@@ -33,28 +33,28 @@ def _fleet(path: Path, count: int) -> Path:
         (150, "capacity_kw", "closely approximated"),
     ],
 )
-def test_a_fleet_is_told_what_to_promise(
+def test_capacity_prints_the_recommended_commitment(
     count: int, key: str, why: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     fleet = _fleet(tmp_path / "fleet.csv", count)
-    found = parsed(call(capsys, "capacity", fleet, "--seed", 1, "--json")[1])
+    output = parsed(call(capsys, "capacity", fleet, "--seed", 1, "--json")[1])
     _, out, _ = call(capsys, "capacity", fleet, "--seed", 1)
     first = out.splitlines()[0]
-    assert first.startswith(f"firm         {found[key]:,.2f} kW: ")
+    assert first.startswith(f"firm         {output[key]:,.2f} kW: ")
     assert why in first
-    assert found["certified_kw"] < found["capacity_kw"], "there are two figures to choose from"
+    assert output["certified_kw"] < output["capacity_kw"], "there are two figures to choose from"
 
 
-def test_a_market_says_who_trades_what(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_market_prints_each_trade(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     bids = tmp_path / "bids.csv"
     bids.write_text(BIDS.format(price="price (EUR/kWh)", quantity="quantity (kWh)"))
-    found = parsed(call(capsys, "market", bids, "--json")[1])
-    assert found["units"] == {"price": "EUR/kWh", "quantity": "kWh", "money": "EUR"}
-    assert found["trades"]
+    output = parsed(call(capsys, "market", bids, "--json")[1])
+    assert output["units"] == {"price": "EUR/kWh", "quantity": "kWh", "money": "EUR"}
+    assert output["trades"]
     _, out, _ = call(capsys, "market", bids)
-    for trade in found["trades"]:
+    for trade in output["trades"]:
         does = "buys" if trade["side"] == "buy" else "sells"
-        line = next(one for one in out.splitlines() if one.startswith(trade["participant"]))
+        line = next(line for line in out.splitlines() if line.startswith(trade["participant"]))
         assert f"{does} {trade['quantity']:g} kWh" in line
         assert f"{abs(trade['payment']):.2f} EUR" in line
 
@@ -69,7 +69,7 @@ def test_a_market_says_who_trades_what(tmp_path: Path, capsys: pytest.CaptureFix
         ("price", "quantity", ("", "", "")),
     ],
 )
-def test_units_are_those_in_which_numbers_are_told(
+def test_numbers_are_printed_in_the_units_of_the_input(
     price: str,
     quantity: str,
     units: tuple[str, str, str],
@@ -78,10 +78,10 @@ def test_units_are_those_in_which_numbers_are_told(
 ) -> None:
     bids = tmp_path / "bids.csv"
     bids.write_text(BIDS.format(price=price, quantity=quantity))
-    found = parsed(call(capsys, "market", bids, "--json")[1])
-    assert tuple(found["units"].values()) == units
-    said = "to show units" in call(capsys, "market", bids)[1]
-    assert said == ("" in units)
+    output = parsed(call(capsys, "market", bids, "--json")[1])
+    assert tuple(output["units"].values()) == units
+    has_hint = "to show units" in call(capsys, "market", bids)[1]
+    assert has_hint == ("" in units)
 
 
 @pytest.mark.parametrize(("header", "unit"), [("value (kW)", " kW"), ("value", "")])

@@ -1,4 +1,4 @@
-"""What each order trades, worked out on shares and opened to its owner only."""
+"""Each order's allocation is computed on shares and revealed only to its owner."""
 
 import json
 import re
@@ -50,13 +50,13 @@ ORDERS = st.lists(
 
 
 def columns(orders: list[Order]) -> tuple[Any, Any, Any, Any]:
-    ticks, sizes, weights = (np.array([one[k] for one in orders], np.int64) for k in (0, 1, 3))
-    return ticks, sizes, np.array([one[2] for one in orders], bool), weights
+    ticks, sizes, weights = (np.array([order[k] for order in orders], np.int64) for k in (0, 1, 3))
+    return ticks, sizes, np.array([order[2] for order in orders], bool), weights
 
 
 @settings(max_examples=150, deadline=None)
 @given(orders=ORDERS, rule=st.sampled_from([UNIFORM, REDUCTION]), digits=st.integers(2, 3))
-def test_awards_are_what_a_holder_of_all_orders_would_allocate(
+def test_allocations_equal_the_cleartext_allocation(
     orders: list[Order], rule: str, digits: int
 ) -> None:
     """Nobody gets more than that by a step, and no side more than the volume."""
@@ -68,9 +68,9 @@ def test_awards_are_what_a_holder_of_all_orders_would_allocate(
     assert rations_of(price, ticks, sizes * weights, is_buy) == cleared
     parts: Any = mpc.run(mpc.open(awards))
     right = allocate(cleared, ticks, sizes * weights, is_buy)
-    for found, wanted, size in zip(parts, right, sizes * weights, strict=True):
-        assert 0 <= found <= size * UNIT
-        assert abs(found / UNIT - wanted) <= 1 + size / UNIT
+    for awarded, weighted, size in zip(parts, right, sizes * weights, strict=True):
+        assert 0 <= awarded <= size * UNIT
+        assert abs(awarded / UNIT - weighted) <= 1 + size / UNIT
     for side in (is_buy, ~is_buy):
         total = sum(part for part, mine in zip(parts, side, strict=True) if mine)
         assert total <= price.volume * UNIT
@@ -90,14 +90,14 @@ def test_a_committee_opens_price_and_volume_and_each_owner_its_award(rule: str) 
     ticks, sizes, is_buy, weights = columns(orders)
     layout = layout_of(np.full(5, 50), 2)
     names = [f"h{k}" for k in range(5)]
-    said: list[int] = []
+    openings: list[int] = []
 
     def program(mpc: Engine, batch: Any) -> Any:
         plainly = mpc.open
 
         def listened(x: Any) -> Any:
             values = yield from plainly(x)
-            said.extend(values)
+            openings.extend(values)
             return values
 
         mpc.open = listened  # type: ignore[method-assign]
@@ -109,18 +109,18 @@ def test_a_committee_opens_price_and_volume_and_each_owner_its_award(rule: str) 
     inputs = encode(layout, ticks, sizes)
     done = bulk_round(b"t", layout, names, inputs, program, seed=3)
     price = done.result[0]
-    digits, volume = said[: 4 * 3], said[4 * 3 :]
+    digits, volume = openings[: 4 * 3], openings[4 * 3 :]
     assert all(0 <= digit <= RADIX for digit in digits)
     assert volume == [price.volume] * 3
     cleared = rations_of(price, ticks, sizes, is_buy)
     right = allocate(cleared, ticks, sizes, is_buy)
-    padded = [one[1] for one in done.told]
-    own = np.array([steps_of(one) for one in read_each(padded, done.pads, 1)])
+    padded = [output[1] for output in done.told]
+    own = np.array([steps_of(value) for value in read_each(padded, done.pads, 1)])
     assert (np.abs(own - right) <= 1).all()
     assert own.sum() > 0
 
 
-def test_what_opens_to_an_owner_is_hidden_from_all_others_and_cannot_be_forged() -> None:
+def test_a_private_output_is_hidden_from_all_others_and_cannot_be_forged() -> None:
     """The published number is the award plus the owner's pad; one lying party is outvoted."""
     orders = [(9, 7, True, 1), (3, 7, False, 1), (2, 5, True, 1)]
     ticks, sizes, is_buy, weights = columns(orders)
@@ -136,7 +136,7 @@ def test_what_opens_to_an_owner_is_hidden_from_all_others_and_cannot_be_forged()
     published = [run.result[1] for run in runs]
     assert len(set(published)) == 2, "other pads, other numbers, the same awards"
     for run in runs:
-        told = [one[1] for one in run.told]
+        told = [output[1] for output in run.told]
         own = [steps_of(read_padded(told, row, run.pad(row), 1)) for row in range(3)]
         assert own == [7, 7, 0]
         wrong = bytes(16) + told[2][16:]
@@ -146,7 +146,7 @@ def test_what_opens_to_an_owner_is_hidden_from_all_others_and_cannot_be_forged()
             read_padded([told[0], wrong, b""], 0, run.pad(0), 1)
 
 
-def test_who_sent_nothing_readable_has_no_pad_and_nothing_is_told_of_it() -> None:
+def test_a_client_without_a_readable_input_has_no_pad_and_no_output() -> None:
     """Without a pad a number would open to everybody; zero is told in its place."""
     ticks, sizes, _, _ = columns([(1, 3, True, 1), (1, 3, True, 1)])
     layout, mpc = layout_of(7, 1), Plain()
@@ -154,13 +154,13 @@ def test_who_sent_nothing_readable_has_no_pad_and_nothing_is_told_of_it() -> Non
     secret = mpc.constant([41, 42])
     for why, seen in (("missing", 0), ("unreadable", 0), ("invalid", 42)):
         flagged = replace(batch, flags={"1": why})
-        found: Any = mpc.run(open_padded(mpc, flagged, secret, mpc.constant([5])))
-        public, padded = found
+        opened: Any = mpc.run(open_padded(mpc, flagged, secret, mpc.constant([5])))
+        public, padded = opened
         assert public == [5]
         assert [read_padded([padded] * 2, k, Secret(0), 1) for k in (0, 1)] == [41, seen]
 
 
-def test_the_verb_gives_every_bidder_what_it_opened_itself(tmp_path: Any) -> None:
+def test_the_command_reports_the_quantity_that_each_bidder_opened(tmp_path: Any) -> None:
     """Money is computed for exact quantities; both differ by less than a step an order."""
     rng = np.random.default_rng(4)
     rows = ["participant,side,price,quantity"]
@@ -181,14 +181,14 @@ def test_the_verb_gives_every_bidder_what_it_opened_itself(tmp_path: Any) -> Non
     assert re.fullmatch("uniform-price", done.cleared.rule)
 
 
-def test_payments_that_go_in_circles_are_flagged_and_bad_rows_named(tmp_path: Any) -> None:
+def test_payment_cycles_are_flagged_and_bad_rows_are_listed(tmp_path: Any) -> None:
     bids, paid = tmp_path / "bids.csv", tmp_path / "paid.csv"
     bids.write_text("participant,side,price,quantity\na,buy,9,1\nb,sell,3,1\n")
     paid.write_text("payer,payee,amount\na,b,50\nb,a,49\nc,a,5\n")
     done = CliRunner().invoke(market, [str(bids), "--transfers", str(paid), "--json"])
     assert done.exit_code == 0, done.output
     flags = json.loads(done.stdout)["flags"]
-    circles = [one["participant"] for one in flags if one["kind"] == "payment-cycle"]
+    circles = [flag["participant"] for flag in flags if flag["kind"] == "payment-cycle"]
     assert circles == ["a", "b"]
     paid.write_text("payer,payee,amount\n,b,-1\n")
     done = CliRunner().invoke(market, [str(bids), "--transfers", str(paid), "--json"])

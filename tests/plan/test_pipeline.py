@@ -1,4 +1,4 @@
-"""A day's round: nothing is released that the AC power flow refuses, and the report says so."""
+"""The planning pipeline releases no plan that fails the AC power flow without saying so."""
 
 from dataclasses import replace
 
@@ -49,7 +49,7 @@ def overloaded() -> Scenario:
 
 
 @pytest.mark.parametrize("scheme", ["central", "exchange"])
-def test_a_plan_that_ac_refuses_is_planned_again_with_a_wider_margin(scheme: str) -> None:
+def test_a_plan_that_fails_the_ac_check_is_planned_again_with_a_wider_margin(scheme: str) -> None:
     """Released as it was, it would drive the real voltage out of its band."""
     scenario = without_margin()
     plan = plan_day(scenario.day(), scheme)
@@ -127,7 +127,7 @@ def test_a_margin_of_the_network_is_used_from_the_start() -> None:
 
 
 @pytest.mark.parametrize("scheme", sorted(SCHEMES))
-def test_no_scheme_releases_silently_what_ac_refuses(scheme: str) -> None:
+def test_no_scheme_silently_releases_a_plan_that_fails_the_ac_check(scheme: str) -> None:
     """Either AC passes or the plan is not as wanted and says what is broken."""
     day = evening(voltage_min_pu=LOW, voltage_margin_pu=0.0).day()
     plan = plan_day(day, scheme)
@@ -139,7 +139,7 @@ def test_no_scheme_releases_silently_what_ac_refuses(scheme: str) -> None:
     assert plan.ac_check.passed or (not plan.is_as_wanted and plan.ac_check.findings)
 
 
-def test_a_margin_so_wide_that_no_plan_is_left_is_said_to_be_infeasible() -> None:
+def test_a_margin_so_wide_that_no_plan_is_left_is_reported_as_infeasible() -> None:
     """AC refuses the first plan, and no wider margin has one: nothing may be released."""
     scenario = six_bus(voltage_min_pu=None, voltage_max_pu=None)
     day = replace(scenario, devices=()).day()
@@ -190,7 +190,7 @@ def test_a_changed_second_day_started_from_the_first_is_planned_as_well_as_from_
 
 
 @pytest.mark.parametrize("scheme", ["exchange", "neighbour"])
-def test_an_interrupted_run_returns_what_was_reached(scheme: str) -> None:
+def test_an_interrupted_run_returns_its_current_result(scheme: str) -> None:
     """Ctrl-C after an hour must not throw the hour away - nor call it converged."""
 
     def sink(entry: Progress) -> None:
@@ -227,9 +227,9 @@ def test_masks_come_from_the_randomness_that_is_given() -> None:
     day = evening().day()
     seeds = [1, 1, 2]
     plans = [plan_day(day, "masked", randomness=SeededRandomness(seed)).outcome for seed in seeds]
-    one, again, other = (np.concatenate(plan.setpoints) for plan in plans)
-    assert (one == again).all()
-    assert (one != other).any()
+    first, again, other = (np.concatenate(plan.setpoints) for plan in plans)
+    assert (first == again).all()
+    assert (first != other).any()
     assert day.cost(plans[2].setpoints) == pytest.approx(day.cost(plans[0].setpoints), rel=1e-4)
 
 

@@ -1,4 +1,4 @@
-"""Flags worked out on shares: the same as in the clear, with nothing else opened."""
+"""Market surveillance on shares equals its cleartext form and reveals nothing else."""
 
 from typing import Any
 
@@ -44,7 +44,7 @@ STEP = 1e-6
 def book_of(orders: list[tuple[int, bool, int, int, int]]) -> OrderBook:
     """Return orders (owner, side, tick, quantity, capability or -1) as a book of whole steps."""
     owners, sides, ticks, sizes, able = (
-        np.array([one[k] for one in orders], np.int64) for k in range(5)
+        np.array([order[k] for order in orders], np.int64) for k in range(5)
     )
     known = np.where(able < 0, np.nan, able * STEP)
     return OrderBook(
@@ -66,7 +66,7 @@ def clear_kinds(
     book: OrderBook, price: float | None, volume: float, rule: str, draw: int = 0
 ) -> Any:
     flags = find_flags(book, price, volume, {}, draw=draw, is_strict=rule == REDUCTION)
-    return {(one.participant, one.kind) for one in flags if one.kind in ON_SHARES}
+    return {(flag.participant, flag.kind) for flag in flags if flag.kind in ON_SHARES}
 
 
 def told_kinds(book: OrderBook, done: RoundOutput) -> Any:
@@ -104,10 +104,10 @@ def test_flags_and_caps_of_any_orders_equal_those_in_the_clear(
     cleared = rations_of(done.price, ticks, effective, book.is_buy)
     price = float(cleared.price) if cleared.volume else None
     assert told_kinds(book, done) == clear_kinds(book, price, cleared.volume * STEP, rule)
-    own = [int.from_bytes(done.padded[16 * k :][:16], "little") for k in range(len(orders))]
+    awards = [int.from_bytes(done.padded[16 * k :][:16], "little") for k in range(len(orders))]
     right = allocate(cleared, ticks, effective, book.is_buy)
-    for one, wanted, size in zip(own, right, effective, strict=True):
-        assert abs(steps_of(one) - wanted) <= 1 + size // UNIT
+    for award, weighted, size in zip(awards, right, effective, strict=True):
+        assert abs(steps_of(award) - weighted) <= 1 + size // UNIT
 
 
 @given(
@@ -116,7 +116,7 @@ def test_flags_and_caps_of_any_orders_equal_those_in_the_clear(
     proof=st.sampled_from([-1, 10**9]),
 )
 @settings(max_examples=100, deadline=None)
-def test_who_barely_stands_out_is_the_same_on_shares(
+def test_borderline_outliers_are_the_same_on_shares(
     steps: list[int], last: int, proof: int
 ) -> None:
     """Sizes a quarter of an octave apart, one near the limit; who has a proof is not named."""
@@ -129,17 +129,17 @@ def test_who_barely_stands_out_is_the_same_on_shares(
     before: Any = mpc.run(screen_orders(mpc, batch, book.groups))
     common = compute_profile(sizes, 0, 1)
     right = {k for k, size in enumerate(sizes) if common.stands_out(size)}
-    found = {k for k, kinds in before.kinds.items() if "spoof" in kinds}
-    assert found == right - ({len(steps)} if proof > 0 else set())
+    flagged = {k for k, kinds in before.kinds.items() if "spoof" in kinds}
+    assert flagged == right - ({len(steps)} if proof > 0 else set())
 
 
 @pytest.mark.parametrize("rule", [UNIFORM, REDUCTION])
 @pytest.mark.parametrize(("offered", "limit", "kinds"), [(20, 3, {"withholding"}), (21, 3, set())])
-def test_withholding_is_less_than_half_of_what_a_seller_is_able_to(
+def test_withholding_is_less_than_half_of_what_a_seller_can_supply(
     offered: int, limit: int, kinds: set[str], rule: str
 ) -> None:
     """At exactly half it is not named; nor is one whose price is too high to gain."""
-    for asked, named in ((limit, kinds), (200, set())):
+    for asked, expected in ((limit, kinds), (200, set())):
         orders = [(k, True, 100 + k, 50, -1) for k in range(6)]
         orders += [(10 + k, False, 10 + k, 50, -1) for k in range(6)]
         book = book_of([*orders, (99, False, asked, offered, 42)])
@@ -147,7 +147,7 @@ def test_withholding_is_less_than_half_of_what_a_seller_is_able_to(
         layout, mpc = layout_of(255, 2), Plain()
         batch = plain_batch(mpc, layout, encode(layout, ticks, book.sizes))
         done: Any = mpc.run(on_shares(mpc, book, rule, weights, batch))
-        assert {kind for who, kind in told_kinds(book, done) if who == "p99"} == named
+        assert {kind for name, kind in told_kinds(book, done) if name == "p99"} == expected
         price = float(done.price.price)
         assert told_kinds(book, done) == clear_kinds(book, price, done.price.volume * STEP, rule)
 
@@ -171,20 +171,20 @@ LABELLED = [
 
 
 @pytest.mark.parametrize("count", [60, 240])
-def test_a_committee_names_labelled_manipulations_and_opens_nothing_more(count: int) -> None:
+def test_a_committee_flags_labelled_manipulations_and_opens_nothing_more(count: int) -> None:
     """More participants than are drawn, too; what opens before clearing are bits of flags."""
-    book = book_of([*neighbours(count, 3), *(one[:5] for one in LABELLED)])
+    book = book_of([*neighbours(count, 3), *(order[:5] for order in LABELLED)])
     ticks = book.prices.astype(np.int64)
     weights = np.ones(len(ticks), np.int64)
     layout = layout_of(2**16 - 1, digit_count(256))
-    said: list[list[int]] = []
+    openings: list[list[int]] = []
 
     def program(mpc: Engine, batch: Any) -> Any:
         plainly = mpc.open
 
         def listened(x: Any) -> Any:
             values = yield from plainly(x)
-            said.append(values)
+            openings.append(values)
             return values
 
         mpc.open = listened  # type: ignore[method-assign]
@@ -193,20 +193,22 @@ def test_a_committee_names_labelled_manipulations_and_opens_nothing_more(count: 
     names = [str(k) for k in range(len(ticks))]
     inputs = encode(layout, ticks, book.sizes)
     done = bulk_round(b"t", layout, names, inputs, program, seed=4)
-    told: RoundOutput = done.result
-    assert set(said[0]) == {0, 1}, "flags before clearing"
-    assert all(0 <= digit <= 16 for opened in said[3:] for digit in opened), "digits of the price"
-    found = {(name, kind) for name, kind in told_kinds(book, told) if kind != "pivotal"}
-    assert found == {(f"p{one[0]}", one[5]) for one in LABELLED}
-    effective = cap_fixed_point(book, told.draw)
+    output: RoundOutput = done.result
+    assert set(openings[0]) == {0, 1}, "flags before clearing"
+    assert all(0 <= digit <= 16 for opened in openings[3:] for digit in opened), (
+        "digits of the price"
+    )
+    flags = {(name, kind) for name, kind in told_kinds(book, output) if kind != "pivotal"}
+    assert flags == {(f"p{order[0]}", order[5]) for order in LABELLED}
+    effective = cap_fixed_point(book, output.draw)
     assert effective[count] < book.sizes[count] / 10, "the spoof is bound in the same round"
-    cleared = rations_of(told.price, ticks, effective, book.is_buy)
+    cleared = rations_of(output.price, ticks, effective, book.is_buy)
     price = float(cleared.price)
-    right = clear_kinds(book, price, cleared.volume * STEP, UNIFORM, told.draw)
-    assert told_kinds(book, told) == right
+    right = clear_kinds(book, price, cleared.volume * STEP, UNIFORM, output.draw)
+    assert told_kinds(book, output) == right
 
 
-def test_who_is_drawn_does_not_depend_on_what_they_have() -> None:
+def test_the_sample_does_not_depend_on_quantities() -> None:
     chosen = sample_participants(1000, 77, 1)
     assert len(set(chosen.tolist())) == SAMPLE
     assert chosen.tolist() == sorted(chosen.tolist())
@@ -217,42 +219,42 @@ def test_who_is_drawn_does_not_depend_on_what_they_have() -> None:
 
 @given(sizes=st.lists(st.integers(0, 10**6), min_size=4, max_size=SAMPLE))
 @settings(max_examples=200, deadline=None)
-def test_what_is_usual_is_the_median_and_the_median_deviation_of_logarithms(
+def test_the_size_profile_is_the_median_and_the_median_deviation_of_logarithms(
     sizes: list[int],
 ) -> None:
     """Beside floating point, where all sizes are within the classes."""
-    found = compute_profile(sizes, 0, 1)
+    profile = compute_profile(sizes, 0, 1)
     mean = sum(sizes) / len(sizes)
     if not mean or min(sizes) < mean * 2**-11.5:
         return
     logs = np.log2(np.array(sizes) / mean) * 4
     half = (len(sizes) + 1) // 2
     middle = np.sort(logs)[half - 1]
-    assert middle - 0.3 <= found.middle - 48 <= middle + 1.3
+    assert middle - 0.3 <= profile.middle - 48 <= middle + 1.3
     away = np.sort(np.abs(logs - middle))[half - 1]
-    assert min(away, 12) - 1.6 <= found.deviation <= away + 1.6
+    assert min(away, 12) - 1.6 <= profile.deviation <= away + 1.6
     limit = max(3.5 * max(1.4826 * away / 4 * np.log(2), 0.25), 0)
     for size in sizes:
         distance = np.log(size / mean) - middle / 4 * np.log(2)
         is_large = size / sum(sizes) > influence_max(len(sizes))
-        if found.stands_out(size):
+        if profile.stands_out(size):
             assert size / sum(sizes) >= influence_max(len(sizes)) * (1 - 1e-3)
             assert distance > limit - 3.5 * 1.4826 * 1.6 * np.log(2) / 4 - 0.5
         elif is_large and size > sum(sizes) * 0.02 * (1 + 1e-3):
             assert distance < limit + 3.5 * 1.4826 * 1.6 * np.log(2) / 4 + 0.5
 
 
-def test_room_is_two_middle_participants_to_a_class() -> None:
+def test_the_cap_is_twice_the_median_participant_within_one_class() -> None:
     sizes = [1_000_000] * 59 + [40_000_000]
-    found = compute_profile(sizes, 0, 0)
-    assert found.stands_out(40_000_000)
-    assert not found.stands_out(1_000_000)
-    assert 2e6 / 2**0.13 <= found.cap <= 2e6 * 2**0.13
-    assert found.cap == cap_of(sum(sizes), found.middle, len(sizes))
+    profile = compute_profile(sizes, 0, 0)
+    assert profile.stands_out(40_000_000)
+    assert not profile.stands_out(1_000_000)
+    assert 2e6 / 2**0.13 <= profile.cap <= 2e6 * 2**0.13
+    assert profile.cap == cap_of(sum(sizes), profile.middle, len(sizes))
     assert len(sizes) >= CAPS_FROM
 
 
-def test_a_spoof_does_not_make_steps_coarser() -> None:
+def test_a_spoof_does_not_coarsen_the_resolution() -> None:
     """One order of 1e9 beside neighbours of 2 kWh: they keep a step of a millionth."""
     count = 80
     names = [f"h{k}" for k in range(count)] + ["spoof"]

@@ -1,4 +1,4 @@
-"""A committee that stands: interval after interval, its figure is NumPy's on what counted."""
+"""The committee service computes NumPy's result on the accepted readings in every interval."""
 
 import json
 from collections.abc import Callable
@@ -43,8 +43,8 @@ COUNT = 12
 
 
 def readings(seed: int, count: int = COUNT) -> dict[str, float]:
-    drawn = np.random.default_rng(seed).uniform(-5, 12, count).round(3)
-    return {f"meter-{k}": float(value) for k, value in enumerate(drawn)}
+    values = np.random.default_rng(seed).uniform(-5, 12, count).round(3)
+    return {f"meter-{k}": float(value) for k, value in enumerate(values)}
 
 
 def run(played: Played, parties: dict[NodeId, Machine] | None = None) -> list[dict[str, Any]]:
@@ -54,20 +54,20 @@ def run(played: Played, parties: dict[NodeId, Machine] | None = None) -> list[di
     memory.run(lambda: played.at < len(played.intervals))
     keys = {str(name): key for name, key in keys_of(played.agreed).items()}
     lines = [
-        [one.line for one in memory.outcomes[name] if isinstance(one, Published)]
+        [outcome.line for outcome in memory.outcomes[name] if isinstance(outcome, Published)]
         for name in (COORDINATOR, *everyone)
     ]
-    assert all(one == lines[0] for one in lines)
-    found = [msgspec.json.decode(line, type=wire.SignedFigure) for line in lines[0]]
-    assert all(len(wire.signers_of(one, keys)) > played.agreed.terms.degree for one in found)
-    return [json.loads(bytes(one.figure)) for one in found]
+    assert all(other == lines[0] for other in lines)
+    signed = [msgspec.json.decode(line, type=wire.SignedFigure) for line in lines[0]]
+    assert all(len(wire.signers_of(entry, keys)) > played.agreed.terms.degree for entry in signed)
+    return [json.loads(bytes(entry.figure)) for entry in signed]
 
 
 @pytest.mark.parametrize(
     ("function", "oracle"),
     [("mean", np.mean), ("median", np.median), ("variance", lambda x: np.var(x, ddof=1))],
 )
-def test_every_interval_has_its_figure(
+def test_every_interval_has_its_result(
     function: str, oracle: Callable[[np.ndarray[Any, Any]], float]
 ) -> None:
     """Sources register in the first round and send one message in each."""
@@ -76,19 +76,19 @@ def test_every_interval_has_its_figure(
     intervals[2]["meter-5"] = 13.0
     played = Played(agreed_on(function, COUNT), intervals)
     first, second, third = run(played)
-    assert [one["time"] for one in (first, second, third)] == [60, 120, 180]
+    assert [result["time"] for result in (first, second, third)] == [60, 120, 180]
     for figure, sent in zip((first, second, third), intervals, strict=True):
         counted = [value for value in sent.values() if value <= 12]
         assert figure["value"] == pytest.approx(oracle(np.array(counted)), abs=1e-5)
         assert figure["accepted"] == len(counted)
     assert second["rejected"] == [{"source": "meter-4", "reason": "no reading in time"}]
-    assert [one["source"] for one in third["rejected"]] == ["meter-5"]
+    assert [rejection["source"] for rejection in third["rejected"]] == ["meter-5"]
     assert "not within its bounds" in third["rejected"][0]["reason"]
     registered = [name for name, answer in played.told if answer.reason == "registered"]
     assert sorted(registered) == sorted(played.sources)
 
 
-def test_who_has_another_key_than_its_invitation_named_is_refused() -> None:
+def test_a_source_with_another_key_than_its_invitation_is_rejected() -> None:
     """An invitation is used up by the first who takes part with it."""
     agreed = agreed_on("mean", COUNT)
     played = Played(agreed, [readings(1), readings(2)])
@@ -104,12 +104,12 @@ def test_who_has_another_key_than_its_invitation_named_is_refused() -> None:
     played.handle = swapped  # type: ignore[method-assign]
     _, second = run(played)
     assert real.signer.verify_key != thief.signer.verify_key
-    assert [one["source"] for one in second["rejected"]] == ["meter-3"]
-    told = [answer.detail for name, answer in played.told if name == "meter-3"]
-    assert "used its invitation before" in told[-1]
+    assert [rejection["source"] for rejection in second["rejected"]] == ["meter-3"]
+    details = [answer.detail for name, answer in played.told if name == "meter-3"]
+    assert "used its invitation before" in details[-1]
 
 
-def test_too_few_readings_open_nothing_and_the_committee_goes_on() -> None:
+def test_too_few_readings_reveal_nothing_and_the_service_continues() -> None:
     few = {name: readings(1)[name] for name in ("meter-0", "meter-1")}
     first, second = run(Played(agreed_on("mean", COUNT, minimum=5), [few, readings(2)]))
     assert first["value"] is None
@@ -134,7 +134,7 @@ class Mortal:
             self.machine = self.make(tuple(self.records))
             before = self.machine.handle(TimerFired(START))
         effects = [*before, *self.machine.handle(event)]
-        self.records += [one.record for one in effects if isinstance(one, Persist)]
+        self.records += [effect.record for effect in effects if isinstance(effect, Persist)]
         return effects
 
 
@@ -154,16 +154,18 @@ def test_a_party_that_dies_and_comes_back_does_not_stop_the_rounds(
     everyone[last] = Mortal(makes[last], played, {1})
     memory = InMemory({**everyone, COORDINATOR: played})
     memory.run(lambda: played.at < len(played.intervals))
-    lines = [one.line for one in memory.outcomes[COORDINATOR] if isinstance(one, Published)]
+    lines = [
+        outcome.line for outcome in memory.outcomes[COORDINATOR] if isinstance(outcome, Published)
+    ]
     figures = [json.loads(line)["figure"] for line in lines]
-    by_time = {one["time"] // 60 - 1: one for one in figures}
+    by_time = {result["time"] // 60 - 1: result for result in figures}
     for at, figure in by_time.items():
         assert figure["value"] == pytest.approx(np.mean(list(intervals[at].values())), abs=1e-5)
-    assert ["".join(name[1] for name in one["parties"]) for one in figures] == expected
+    assert ["".join(name[1] for name in result["parties"]) for result in figures] == expected
 
 
 @pytest.mark.parametrize("function", ["mean", "median"])
-def test_a_days_figures_share_one_privacy_budget(function: str) -> None:
+def test_a_days_results_share_one_privacy_budget(function: str) -> None:
     """Noise is planned for the rounds of a day, and nobody gets one more: two and two repeated."""
     count = 40
     intervals = [readings(seed, count) for seed in range(5)]
@@ -187,7 +189,7 @@ def refusals(
     call = Call(agreed.terms.committee, number, 0, members, agreed.terms.degree, [])
     party.handle(Received(COORDINATOR, RoundTime(number, time_s)))
     effects = party.handle(Received(COORDINATOR, signed_call(call, signer_of(COORDINATOR))))
-    return [one.outcome.reason for one in effects if isinstance(one, Decide)]
+    return [effect.outcome.reason for effect in effects if isinstance(effect, Decide)]
 
 
 def test_a_coordinator_gets_no_more_rounds_by_calling_different_triples() -> None:
@@ -217,18 +219,18 @@ def test_rounds_that_an_earlier_version_charged_count_on_the_day_of_the_upgrade(
     assert refusals(party, agreed, 2 * NUMBERS_PER_DAY + 1, 172_860, [1, 2, 3]) == []
 
 
-def test_a_party_believes_its_own_clock() -> None:
+def test_a_party_trusts_its_own_clock() -> None:
     """A coordinator that names another day gets no round for it."""
     agreed = agreed_on("mean", COUNT, 3)
     party = parties_of(agreed)[agreed.terms.parties[0]](())
     party.handle(Received(party.me, Due(600)))
     party.handle(Received(COORDINATOR, RoundTime(1, 7200)))
     call = Call(agreed.terms.committee, 1, 0, [1, 2, 3], agreed.terms.degree, [])
-    (told,) = party.handle(Received(COORDINATOR, signed_call(call, signer_of(COORDINATOR))))
-    assert "6600 s ahead" in told.outcome.reason
+    (effects,) = party.handle(Received(COORDINATOR, signed_call(call, signer_of(COORDINATOR))))
+    assert "6600 s ahead" in effects.outcome.reason
 
 
-def test_a_party_gives_a_figure_between_intervals_only_if_all_agreed_on_it() -> None:
+def test_a_party_gives_a_result_between_intervals_only_if_all_agreed_on_it() -> None:
     """Else whoever runs the coordinator could watch the street by the second."""
     for on_request, reasons in ((False, ["for no interval"]), (True, [])):
         agreed = agreed_on("mean", COUNT, 3, on_request=on_request)
@@ -237,27 +239,27 @@ def test_a_party_gives_a_figure_between_intervals_only_if_all_agreed_on_it() -> 
         party.handle(Received(COORDINATOR, RoundTime(1, 621)))
         call = Call(agreed.terms.committee, 1, 0, [1, 2, 3], agreed.terms.degree, [])
         effects = party.handle(Received(COORDINATOR, signed_call(call, signer_of(COORDINATOR))))
-        told = [one.outcome.reason for one in effects if isinstance(one, Decide)]
+        told = [effect.outcome.reason for effect in effects if isinstance(effect, Decide)]
         assert len(told) == len(reasons)
         assert all(reason in text for reason, text in zip(reasons, told, strict=True))
 
 
-def test_a_figure_that_is_asked_for_leaves_the_next_interval_its_own() -> None:
+def test_a_result_that_is_asked_for_leaves_the_next_interval_its_own() -> None:
     """Close to its end, and while a round runs, the next figure is the answer."""
     agreed = agreed_on("mean", COUNT, 4, on_request=True)
     machine = Played(agreed, []).machine
 
     def called(time_s: int) -> list[int]:
         effects = machine.handle(Received(COORDINATOR, Requested(time_s)))
-        sent = [one.message for one in effects if isinstance(one, Send)]
-        return [one.time_s for one in sent if isinstance(one, RoundTime)][:1]
+        sent = [effect.message for effect in effects if isinstance(effect, Send)]
+        return [message.time_s for message in sent if isinstance(message, RoundTime)][:1]
 
     assert called(118) == []
     assert called(90) == [90]
     assert called(91) == []
 
 
-def test_weights_follow_what_sources_did_also_where_a_party_was_away() -> None:
+def test_weights_follow_past_behaviour_even_if_a_party_was_offline() -> None:
     """One source is far off in every round; it moves the figure less and less."""
     intervals = []
     for seed in range(5):
@@ -271,9 +273,11 @@ def test_weights_follow_what_sources_did_also_where_a_party_was_away() -> None:
     everyone[last] = Mortal(makes[last], played, {1})
     memory = InMemory({**everyone, COORDINATOR: played})
     memory.run(lambda: played.at < len(played.intervals))
-    lines = [one.line for one in memory.outcomes[COORDINATOR] if isinstance(one, Published)]
+    lines = [
+        outcome.line for outcome in memory.outcomes[COORDINATOR] if isinstance(outcome, Published)
+    ]
     figures = [json.loads(line)["figure"] for line in lines]
-    assert ["p4" in one["parties"] for one in figures] == [False, True, True, True, True]
+    assert ["p4" in result["parties"] for result in figures] == [False, True, True, True, True]
     names, tiers, settings = list(agreed.rows), ["household"] * COUNT, TrustSettings()
     standings: dict[str, Reputation] = {}
     shares = []
@@ -288,14 +292,14 @@ def test_weights_follow_what_sources_did_also_where_a_party_was_away() -> None:
     assert shares[-1] < shares[0] / 4
 
 
-def test_nobody_makes_a_committee_forget() -> None:
+def test_reputations_cannot_be_rolled_back() -> None:
     """A party that knows a later figure goes by no earlier one, and not by none."""
     agreed = agreed_on("weighted-mean", COUNT, 3, learns=True)
     party = parties_of(agreed)[agreed.terms.parties[0]]([ReputationsUpdated(5)])
     party.handle(Received(COORDINATOR, RoundTime(6, 60)))
     call = Call(agreed.terms.committee, 6, 0, [1, 2, 3], agreed.terms.degree, [])
-    (told,) = party.handle(Received(COORDINATOR, signed_call(call, signer_of(COORDINATOR))))
-    assert told.outcome.reason == "the coordinator has lost the last figure"
+    (effects,) = party.handle(Received(COORDINATOR, signed_call(call, signer_of(COORDINATOR))))
+    assert effects.outcome.reason == "the coordinator has lost the last figure"
 
 
 def test_a_round_that_is_repeated_is_for_the_present_interval() -> None:
@@ -304,9 +308,9 @@ def test_a_round_that_is_repeated_is_for_the_present_interval() -> None:
     machine = Played(agreed, []).machine
     first = machine.handle(Received(COORDINATOR, Due(60)))
     (session,) = {
-        agreed.terms.session(one.message.number, one.message.members, one.message.degree)
-        for one in first
-        if isinstance(one, Send) and isinstance(one.message, Call)
+        agreed.terms.session(effect.message.number, effect.message.members, effect.message.degree)
+        for effect in first
+        if isinstance(effect, Send) and isinstance(effect.message, Call)
     }
     machine.handle(Received(COORDINATOR, Due(120)))
     effects = []
@@ -315,5 +319,7 @@ def test_a_round_that_is_repeated_is_for_the_present_interval() -> None:
             RoundVerdict(session, 1, party_index, "silent", b"", [3]), signer_of(name)
         )
         effects += machine.handle(Received(name, verdict))
-    sent = [one.message for one in effects if isinstance(one, Send)]
-    assert [one for one in sent if isinstance(one, RoundTime)] == [RoundTime(2, 120)] * 4
+    sent = [effect.message for effect in effects if isinstance(effect, Send)]
+    assert [message for message in sent if isinstance(message, RoundTime)] == [
+        RoundTime(2, 120)
+    ] * 4

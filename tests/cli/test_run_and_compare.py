@@ -40,33 +40,33 @@ RUN = {
 STATUSES = {"converged", "iteration_limit", "infeasible", "aborted"}
 
 
-def assert_shape(found: dict, expected: dict) -> None:
+def assert_shape(output: dict, expected: dict) -> None:
     for key, kind in expected.items():
-        assert key in found, key
-        assert isinstance(found[key], kind), (key, found[key])
+        assert key in output, key
+        assert isinstance(output[key], kind), (key, output[key])
         is_flag = kind is bool
-        assert isinstance(found[key], bool) == is_flag, (key, found[key])
+        assert isinstance(output[key], bool) == is_flag, (key, output[key])
 
 
-def assert_run(found: dict, *, has_loading: bool = True) -> None:
+def assert_run(output: dict, *, has_loading: bool = True) -> None:
     """Check the keys of ``run`` of a day that has a plan."""
-    assert_shape(found, RUN)
-    assert found["status"] in STATUSES
-    assert_shape(found["certificate"], CERTIFICATE)
+    assert_shape(output, RUN)
+    assert output["status"] in STATUSES
+    assert_shape(output["certificate"], CERTIFICATE)
     expected = dict(AC_CHECK)
     if not has_loading:
         expected.pop("loading_max")
-        assert found["ac_check"]["loading_max"] is None
-    assert_shape(found["ac_check"], expected)
-    assert_shape(found["settlement"], SETTLEMENT)
-    assert found["settlement"]["sites"]
-    for site in found["settlement"]["sites"]:
+        assert output["ac_check"]["loading_max"] is None
+    assert_shape(output["ac_check"], expected)
+    assert_shape(output["settlement"], SETTLEMENT)
+    assert output["settlement"]["sites"]
+    for site in output["settlement"]["sites"]:
         assert_shape(site, SITE)
-    assert found["settlement"]["sum"] == 0
-    total = math.fsum(site["payment"] for site in found["settlement"]["sites"])
+    assert output["settlement"]["sum"] == 0
+    total = math.fsum(site["payment"] for site in output["settlement"]["sites"])
     assert total == pytest.approx(0.0, abs=1e-6)
-    costs = math.fsum(site["cost"] for site in found["settlement"]["sites"])
-    assert costs == pytest.approx(found["cost"], abs=1e-4)
+    costs = math.fsum(site["cost"] for site in output["settlement"]["sites"])
+    assert costs == pytest.approx(output["cost"], abs=1e-4)
 
 
 @pytest.fixture
@@ -102,16 +102,16 @@ def broken(tmp_path: Path) -> Path:
 def test_run_prints_one_object_with_the_keys_of_the_contract(capsys, scheme: str) -> None:
     """A script that reads it must not meet a missing key or a line of talk."""
     code, out, _ = call(capsys, "run", "six-bus", "--scheme", scheme, "--json")
-    found = parsed(out)
+    output = parsed(out)
     assert code == 0
-    assert_run(found)
-    assert found["scheme"] == scheme
-    assert found["scenario"] == "six-bus"
-    assert found["status"] == "converged"
-    assert found["certificate"]["accepted"]
+    assert_run(output)
+    assert output["scheme"] == scheme
+    assert output["scenario"] == "six-bus"
+    assert output["status"] == "converged"
+    assert output["certificate"]["accepted"]
 
 
-def test_run_plans_by_exchange_unless_told_otherwise_and_says_what_matters(capsys) -> None:
+def test_run_plans_by_exchange_by_default_and_prints_the_key_results(capsys) -> None:
     """The first plan comes in seconds; one line says how nobody gets to see the data."""
     code, out, _ = call(capsys, "run", "six-bus")
     assert code == 0
@@ -129,7 +129,7 @@ def test_a_sealed_run_says_who_could_see_what(capsys, evening) -> None:
         assert word in out
 
 
-def test_a_process_whose_plan_the_power_flow_refuses_does_not_end_as_wanted() -> None:
+def test_a_process_whose_plan_the_power_flow_rejects_does_not_exit_successfully() -> None:
     """Exit code 0 tells whoever started it that the plan may be carried out."""
     sound = {"low": [], "high": [], "over": [], "moving": 0}
 
@@ -164,19 +164,19 @@ def test_a_recorded_day_leaves_a_ledger_that_verify_accepts(capsys, tmp_path) ->
 
 def test_masked_runs_without_a_coordinator(capsys, evening) -> None:
     """The contract's two ways of masked; each says how it was coordinated."""
-    found = []
-    for own in ("neighbour", "exchange"):
+    outputs = []
+    for coordination in ("neighbour", "exchange"):
         code, out, _ = call(
-            capsys, "run", evening, "--scheme", "masked", "--coordination", own, "--json"
+            capsys, "run", evening, "--scheme", "masked", "--coordination", coordination, "--json"
         )
         assert code == 0
-        found.append(json.loads(out))
-    assert [each["coordination"] for each in found] == ["neighbour", "exchange"]
-    assert found[0]["cost"] == pytest.approx(found[1]["cost"], rel=4e-4)
-    assert found[0]["certificate"]["accepted"]
+        outputs.append(json.loads(out))
+    assert [output["coordination"] for output in outputs] == ["neighbour", "exchange"]
+    assert outputs[0]["cost"] == pytest.approx(outputs[1]["cost"], rel=4e-4)
+    assert outputs[0]["certificate"]["accepted"]
 
 
-def test_a_coordination_that_contradicts_the_scheme_is_refused(capsys) -> None:
+def test_a_coordination_that_contradicts_the_scheme_is_rejected(capsys) -> None:
     code, out, err = call(
         capsys, "run", "six-bus", "--scheme", "central", "--coordination", "neighbour", "--json"
     )
@@ -188,17 +188,17 @@ def test_a_coordination_that_contradicts_the_scheme_is_refused(capsys) -> None:
 def test_an_infeasible_day_ends_with_one_and_names_bus_and_interval(capsys, infeasible) -> None:
     """A person must learn what to relax; a script must see that there is no plan."""
     code, out, _ = call(capsys, "run", infeasible, "--scheme", "central", "--json")
-    found = parsed(out)
+    output = parsed(out)
     assert code == 1
-    assert set(RUN) <= set(found)
-    assert found["status"] == "infeasible"
-    assert found["cost"] is None
-    assert found["certificate"]["accepted"] is False
-    assert found["ac_check"]["passed"] is False
-    assert found["settlement"] == {"sum": None, "individually_rational": None, "sites": []}
-    assert found["infeasible"]
+    assert set(RUN) <= set(output)
+    assert output["status"] == "infeasible"
+    assert output["cost"] is None
+    assert output["certificate"]["accepted"] is False
+    assert output["ac_check"]["passed"] is False
+    assert output["settlement"] == {"sum": None, "individually_rational": None, "sites": []}
+    assert output["infeasible"]
     buses = {bus.name for bus in open_scenario("six-bus").network.buses}
-    for row in found["infeasible"]:
+    for row in output["infeasible"]:
         assert row["bus"] in buses
         assert 0 <= row["interval"] < 24
         assert row["limit"] in ("voltage_min", "voltage_max", "rating")
@@ -209,7 +209,7 @@ def test_an_infeasible_day_ends_with_one_and_names_bus_and_interval(capsys, infe
     assert "relax" in out
 
 
-def test_a_broken_folder_ends_with_two_and_every_finding(capsys, broken, tmp_path) -> None:
+def test_a_broken_folder_exits_with_two_and_lists_every_error(capsys, broken, tmp_path) -> None:
     """One finding at a time would cost a person as many runs as there are faults."""
     target = tmp_path / "out"
     code, out, err = call(capsys, "run", broken, "--json", "--out", target)
@@ -221,7 +221,7 @@ def test_a_broken_folder_ends_with_two_and_every_finding(capsys, broken, tmp_pat
     assert not target.exists()
 
 
-def test_findings_of_several_folders_come_together_with_their_names(capsys, broken) -> None:
+def test_errors_of_several_folders_come_together_with_their_names(capsys, broken) -> None:
     code, out, err = call(capsys, "run", "six-bus", broken, "no-such-day", "--json")
     assert (code, parsed(out)["exit_code"]) == (2, 2)
     assert "no-such-day" in err
@@ -249,7 +249,7 @@ def test_a_folder_that_is_not_there_ends_with_two(capsys, tmp_path, verb: str) -
         ("report",),
     ],
 )
-def test_what_the_command_does_not_know_ends_with_two_and_a_hint(capsys, arguments) -> None:
+def test_unknown_arguments_exit_with_two_and_a_hint(capsys, arguments) -> None:
     code, out, err = call(capsys, *arguments)
     assert (code, out) == (2, "")
     assert err.strip()
@@ -274,30 +274,30 @@ def test_several_days_come_with_totals_and_start_warm(capsys, tmp_path) -> None:
     code, out, _ = call(
         capsys, "run", first, second, "--scheme", "exchange", "--json", "--out", out_folder
     )
-    found = parsed(out)
+    output = parsed(out)
     assert code == 0
-    assert [day["scenario"] for day in found["days"]] == ["monday", "tuesday"]
-    for day in found["days"]:
+    assert [day["scenario"] for day in output["days"]] == ["monday", "tuesday"]
+    for day in output["days"]:
         assert_run(day)
     for key in ("cost", "iterations", "messages", "bytes", "seconds"):
-        assert found[key] == pytest.approx(sum(day[key] for day in found["days"]))
-    assert found["status"] == "converged"
-    assert found["scheme"] == "exchange"
-    assert found["days"][1]["iterations"] <= found["days"][0]["iterations"]
+        assert output[key] == pytest.approx(sum(day[key] for day in output["days"]))
+    assert output["status"] == "converged"
+    assert output["scheme"] == "exchange"
+    assert output["days"][1]["iterations"] <= output["days"][0]["iterations"]
     for day in ("monday", "tuesday"):
         assert (out_folder / day / "report.html").is_file()
 
 
 def test_the_status_of_several_days_is_that_of_the_one_that_failed(capsys, infeasible) -> None:
     code, out, _ = call(capsys, "run", "six-bus", infeasible, "--scheme", "central", "--json")
-    found = parsed(out)
+    output = parsed(out)
     assert code == 1
-    assert found["status"] == "infeasible"
-    assert found["cost"] is None
-    assert [day["status"] for day in found["days"]] == ["converged", "infeasible"]
+    assert output["status"] == "infeasible"
+    assert output["cost"] is None
+    assert [day["status"] for day in output["days"]] == ["converged", "infeasible"]
 
 
-def test_out_holds_the_results_and_the_report_can_be_rendered_anew(capsys, tmp_path) -> None:
+def test_out_holds_the_results_and_the_report_can_be_rendered_again(capsys, tmp_path) -> None:
     target = tmp_path / "run"
     code, out, _ = call(capsys, "run", "six-bus", "--scheme", "alone", "--json", "--out", target)
     assert code == 0
@@ -322,7 +322,7 @@ def test_out_of_an_infeasible_day_is_whole_too(capsys, infeasible, tmp_path) -> 
     assert (target / "report.html").is_file()
 
 
-def test_a_folder_of_others_is_left_as_it_is(capsys, tmp_path) -> None:
+def test_a_foreign_folder_is_unchanged(capsys, tmp_path) -> None:
     """Nothing of ours may be left half-written beside somebody's thesis."""
     target = tmp_path / "papers"
     target.mkdir()
@@ -351,15 +351,15 @@ def test_compare_sets_the_schemes_side_by_side(capsys, tmp_path, evening) -> Non
     code, out, _ = call(
         capsys, "compare", evening, "--schemes", ",".join(names), "--json", "--out", target
     )
-    found = parsed(out)
+    output = parsed(out)
     assert code == 0
-    assert found["scenario"] == "six-bus"
-    assert [row["scheme"] for row in found["schemes"]] == names
-    for row in found["schemes"]:
+    assert output["scenario"] == "six-bus"
+    assert [row["scheme"] for row in output["schemes"]] == names
+    for row in output["schemes"]:
         assert_run(row)
         assert_shape(row, {"saving_percent": NUMBER, "gap_percent": NUMBER, "exposed": str})
         assert (target / row["scheme"] / "report.html").is_file()
-    rows = {row["scheme"]: row for row in found["schemes"]}
+    rows = {row["scheme"]: row for row in output["schemes"]}
     assert rows["central"]["gap_percent"] == 0.0
     assert rows["alone"]["saving_percent"] == pytest.approx(0.0, abs=1e-6)
     assert abs(rows["exchange"]["gap_percent"]) <= 0.01
@@ -373,37 +373,37 @@ def test_compare_of_a_large_day_leaves_slow_schemes_out_and_says_so(
     """A bare `compare` of the bundled day would otherwise run for many minutes."""
     monkeypatch.setattr("veilgrid.cli.planning.compare._SETPOINTS_MAX", 10)
     code, out, err = call(capsys, "compare", evening, "--no-attacks", "--json")
-    found = parsed(out)
-    ran = [row["scheme"] for row in found["schemes"]]
+    output = parsed(out)
+    ran = [row["scheme"] for row in output["schemes"]]
     assert code == 0
-    assert found["left_out"] == ["neighbour-ledger", "sealed"]
+    assert output["left_out"] == ["neighbour-ledger", "sealed"]
     assert "masked: converged" in err
-    assert sorted(ran + found["left_out"]) == sorted(SCHEMES)
-    assert all(name in err for name in found["left_out"])
+    assert sorted(ran + output["left_out"]) == sorted(SCHEMES)
+    assert all(name in err for name in output["left_out"])
     few = ("compare", "six-bus", "--schemes", "alone,central", "--no-attacks", "--json")
     code, out, err = call(capsys, *few)
     assert parsed(out)["left_out"] == []
     assert "left out" not in err
 
 
-def test_compare_takes_all_schemes_by_one_word() -> None:
+def test_compare_takes_all_as_a_list_of_schemes() -> None:
     assert _parse_schemes("all") == list(SCHEMES)
 
 
 def test_compare_measures_against_central_though_it_is_not_shown(capsys) -> None:
     code, out, _ = call(capsys, "compare", "six-bus", "--schemes", "alone", "--json")
-    found = parsed(out)
+    output = parsed(out)
     assert code == 0
-    assert [row["scheme"] for row in found["schemes"]] == ["alone"]
-    assert found["schemes"][0]["gap_percent"] > 1.0
+    assert [row["scheme"] for row in output["schemes"]] == ["alone"]
+    assert output["schemes"][0]["gap_percent"] > 1.0
 
 
 def test_compare_of_an_infeasible_day_ends_with_one(capsys, infeasible) -> None:
     arguments = ("compare", infeasible, "--schemes", "alone,central", "--json")
     code, out, _ = call(capsys, *arguments)
-    found = parsed(out)
+    output = parsed(out)
     assert code == 1
-    rows = {row["scheme"]: row for row in found["schemes"]}
+    rows = {row["scheme"]: row for row in output["schemes"]}
     assert rows["central"]["cost"] is None
     assert rows["central"]["gap_percent"] is None
 
@@ -425,21 +425,21 @@ def test_a_day_without_ratings_and_devices_is_printed_as_json(capsys, tmp_path) 
     for scheme in ("exchange", "sealed"):
         code, out, _ = call(capsys, "run", folder, "--scheme", scheme, "--json")
         assert code == 0
-        found = parsed(out)
-        assert found["ac_check"]["loading_max"] is None
-        assert found["iterations"] == 1
+        output = parsed(out)
+        assert output["ac_check"]["loading_max"] is None
+        assert output["iterations"] == 1
         for key in ("primal_residual", "dual_residual"):  # Nothing was measured; this is certified.
-            assert 0.0 <= found[key] <= 1e-6
+            assert 0.0 <= output[key] <= 1e-6
 
 
-def test_a_seed_is_taken_by_every_verb_and_changes_nothing(capsys, evening) -> None:
+def test_a_seed_is_taken_by_every_command_and_changes_nothing(capsys, evening) -> None:
     """Under `sealed` masks round the last digits of residuals: there the same seed, the same."""
     for scheme, seeds in (("exchange", (1, 2)), ("sealed", (1, 1))):
-        found = []
+        outputs = []
         for seed in seeds:
             arguments = ("run", evening, "--scheme", scheme, "--json", "--seed", seed)
-            found.append({**parsed(call(capsys, *arguments)[1]), "seconds": None})
-        assert found[0] == found[1]
+            outputs.append({**parsed(call(capsys, *arguments)[1]), "seconds": None})
+        assert outputs[0] == outputs[1]
 
 
 @pytest.mark.parametrize(
@@ -453,7 +453,7 @@ def test_a_seed_is_taken_by_every_verb_and_changes_nothing(capsys, evening) -> N
         (("--version",), ("version",)),
     ],
 )
-def test_help_says_what_there_is(capsys, arguments, words) -> None:
+def test_help_lists_commands_and_options(capsys, arguments, words) -> None:
     code, out, err = call(capsys, *arguments)
     assert (code, err) == (0, "")
     for word in words:
@@ -488,7 +488,7 @@ def test_days_in_a_row_carry_stored_energy_also_when_resumed(capsys, tmp_path) -
     assert [day["cost"] for day in parsed(out)["days"]] == [first["cost"]] * 2
 
 
-def test_a_day_that_cannot_be_had_whole_is_planned_as_far_as_possible(capsys, tmp_path) -> None:
+def test_a_day_that_is_infeasible_is_planned_as_far_as_possible(capsys, tmp_path) -> None:
     """Load beyond what the feeder carries is served as far as possible, and the rest is said."""
     scenario = open_scenario("six-bus")
     load = scenario.load_p_mw * 1.0
@@ -498,17 +498,17 @@ def test_a_day_that_cannot_be_had_whole_is_planned_as_far_as_possible(capsys, tm
     assert code == 1
     assert "--best-effort" in out
     code, out, _ = call(capsys, "run", day, "--scheme", "central", "--best-effort", "--json")
-    found = parsed(out)
+    output = parsed(out)
     assert code == 0
-    assert_run(found)
-    missing = [one for one in found["lacking"] if one["device"] is None]
+    assert_run(output)
+    missing = [shortfall for shortfall in output["lacking"] if shortfall["device"] is None]
     assert missing[0]["site"] == scenario.network.buses[3].name
-    assert 0.1 < sum(one["mwh"] for one in missing) <= load[:, 12].sum()
+    assert 0.1 < sum(shortfall["mwh"] for shortfall in missing) <= load[:, 12].sum()
     _, out, _ = call(capsys, "run", day, "--scheme", "central", "--best-effort")
     assert "are missing between 12:00 and 13:00" in " ".join(out.split())
 
 
-def test_a_car_that_cannot_be_full_gets_what_is_possible(capsys, tmp_path) -> None:
+def test_a_car_that_cannot_be_full_gets_the_maximum_possible_energy(capsys, tmp_path) -> None:
     """Its run is read back as well: the wish in its folder stays more than can be had."""
     folder = save_scenario(open_scenario("six-bus"), tmp_path / "day")
     text = (folder / "devices.csv").read_text()
@@ -524,6 +524,8 @@ def test_a_car_that_cannot_be_full_gets_what_is_possible(capsys, tmp_path) -> No
     arguments = ("run", folder, "--scheme", "central", "--json", "--out", target)
     code, out, _ = call(capsys, *arguments, "--best-effort")
     assert code == 0
-    (lacking,) = [one for one in parsed(out)["lacking"] if one["device"] == cells[0]]
+    (lacking,) = [
+        shortfall for shortfall in parsed(out)["lacking"] if shortfall["device"] == cells[0]
+    ]
     assert 0.0 < lacking["mwh"] < 90.0
     assert call(capsys, "report", target)[0] == 0

@@ -1,4 +1,4 @@
-"""Prices as they would have been: from running sums as from clearing the round anew."""
+"""Counterfactual prices from cumulative curves equal those of clearing the round again."""
 
 from fractions import Fraction
 from typing import Any
@@ -22,17 +22,17 @@ ORDER = st.tuples(st.integers(0, 30), st.integers(0, 9), st.booleans())
     asked=st.integers(0, 31),
     rule=st.sampled_from([UNIFORM, REDUCTION]),
 )
-def test_a_price_without_one_sellers_demand_is_that_of_a_round_cleared_anew(
+def test_the_counterfactual_price_equals_that_of_clearing_the_round_again(
     orders: list[Any], own: list[Any], asked: int, rule: str
 ) -> None:
     everybody = [*orders, *((tick, size, False) for tick, size, _ in own)]
-    ticks, sizes, buys = (np.array([one[k] for one in everybody]) for k in range(3))
+    ticks, sizes, buys = (np.array([order[k] for order in everybody]) for k in range(3))
     rows = np.arange(len(orders), len(everybody))
-    found = Curves(ticks, sizes, buys, rule).price_if(rows, Fraction(asked))
+    counterfactual = Curves(ticks, sizes, buys, rule).price_if(rows, Fraction(asked))
 
     ticks = ticks.copy()
     ticks[rows] = asked
     layout, mpc = layout_of(15, 2), Plain()
     batch = plain_batch(mpc, layout, encode(layout, ticks, sizes))
     anew: Any = mpc.run(clear(mpc, batch, buys, np.ones(len(ticks), np.int64), rule))
-    assert found == (anew.price if anew.volume else None)
+    assert counterfactual == (anew.price if anew.volume else None)
