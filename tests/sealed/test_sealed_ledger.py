@@ -451,18 +451,18 @@ def test_a_site_that_the_operator_did_not_wait_for_is_notified() -> None:
     """The record has it as absent, although it bid in time and pays."""
     world = World()
     world.machines[OPERATOR].recorder.__class__ = Hasty
-    held: list[tuple[NodeId, Any]] = []
+    withheld: list[tuple[NodeId, Any]] = []
 
     def tamper(sender: NodeId, to: NodeId, message: Any) -> Any:
         is_late = sender == SITES and getattr(message, "client", "") == "site:c"
         if is_late and not world.recorded("validator-1"):
-            held.append((to, message))
+            withheld.append((to, message))
             return None
         return message
 
     world.meddle = tamper
     world.run((*VALIDATORS, "sites"))
-    assert held
+    assert withheld
     assert world.machines[NodeId("validator-1")].view.excluded == {"site:c": "no bid"}
     recorded = world.recorded("sites")
     assert recorded is not None

@@ -183,9 +183,9 @@ def test_exceeded_rows_are_those_that_floating_point_finds(network: Network, see
     result = mpc.run(limit_checks(mpc, params, shared[0], shared[1], tolerance))
     truth = {(int(row), int(t)) for row, t in np.argwhere(excess > tolerance)}
     assert set(result) == truth  # type: ignore[call-overload]
-    some = [(int(row), int(t)) for row, t in np.argwhere(np.isfinite(excess))[seed % 3 :: 3]]
-    among = mpc.run(exceeded_among(mpc, params, shared[0], shared[1], tolerance, some))
-    assert among == [entry for entry in some if entry in truth]
+    candidates = [(int(row), int(t)) for row, t in np.argwhere(np.isfinite(excess))[seed % 3 :: 3]]
+    among = mpc.run(exceeded_among(mpc, params, shared[0], shared[1], tolerance, candidates))
+    assert among == [entry for entry in candidates if entry in truth]
 
 
 @given(

@@ -194,15 +194,15 @@ def test_each_product_of_two_secrets_that_is_compared_or_rounded_is_range_checke
     """A comparison of its low bits alone could give any result."""
     plain = prepared_of(small(4))
     shape: Shape = plain.public.shapes[bus]
-    what = "bids" if part == "inject_q" else "proofs"
+    source = "bids" if part == "inject_q" else "proofs"
     parts = shape.bid_parts if part == "inject_q" else shape.proof_parts
     changes: dict[str, Any] = {part: lambda values: values + 2**50}
     if part == "point":
         # Keep the reduced costs right, so that only the product itself is out of range.
         bend = parts_of(plain.bids[bus], shape.bid_parts)["quadratic"]
         changes["above"] = lambda values: values + _spread(values, shape.curved, bend << 20)
-    lie = edited(getattr(plain, what)[bus], parts, **changes)
-    assert too_large(plain.certified(**{what: {bus: lie}})) == {bus}
+    lie = edited(getattr(plain, source)[bus], parts, **changes)
+    assert too_large(plain.certified(**{source: {bus: lie}})) == {bus}
 
 
 def test_a_multiplier_of_a_row_pays_for_the_slack_to_its_bound(prepared: Prepared) -> None:

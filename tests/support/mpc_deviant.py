@@ -153,7 +153,7 @@ def _a_round(deviant: Deviant) -> int:
 def lie(deviant: Deviant) -> Change:
     """Alter the message of a round: for all parties, for some, or differently for each."""
     rng, number = deviant.rng, _a_round(deviant)
-    how, spared = rng.choice(list(CORRUPTIONS)), set(deviant.others()) - deviant.some()
+    variant, spared = rng.choice(list(CORRUPTIONS)), set(deviant.others()) - deviant.some()
     has_faces, is_for_good = rng.random() < 0.2, rng.random() < 0.1
     part = rng.choice(["shared", "private", "both"])
 
@@ -165,7 +165,7 @@ def lie(deviant: Deviant) -> Change:
         if not is_due or effect.to in spared:
             return [effect]
         previous = deviant.former.get(message.round - 1)
-        make = CORRUPTIONS[how]
+        make = CORRUPTIONS[variant]
         lies = {}
         if part != "private" or not message.private:
             key = ("shared", message.round, effect.to if has_faces else "")
@@ -178,7 +178,7 @@ def lie(deviant: Deviant) -> Change:
         if changed == message:
             return [effect]
         targets = "each something else" if has_faces else f"all but {sorted(spared)}"
-        deviant.note(f"lie: {how} in {part} words of round {message.round} to {targets}")
+        deviant.note(f"lie: {variant} in {part} words of round {message.round} to {targets}")
         return [Send(effect.to, deviant.signed(changed, effect.to))]
 
     return change
@@ -187,46 +187,46 @@ def lie(deviant: Deviant) -> Change:
 def silence(deviant: Deviant) -> Change:
     """Fall silent in or from a round, omit private words, or answer late."""
     rng, number, targets = deviant.rng, _a_round(deviant), deviant.some()
-    how = rng.choice(["for good", "once", "private", "private", "late", "whole"])
+    variant = rng.choice(["for good", "once", "private", "private", "late", "whole"])
     courier = rng.choice(["answers", "silent", "nonsense", "empty"])
 
     def change(effect: Send) -> list[Effect]:
         message = effect.message
-        if how == "private" and isinstance(message, Sealed):
+        if variant == "private" and isinstance(message, Sealed):
             return _not_carried(deviant, effect, courier)
-        if how == "whole" and deviant.party.state.round >= number and effect.to in targets:
+        if variant == "whole" and deviant.party.state.round >= number and effect.to in targets:
             deviant.note(f"silence: nothing at all to {sorted(targets)} from round {number}")
             return []
         if not isinstance(message, Said) or effect.to not in targets:
             return [effect]
-        if message.round != number and not (how == "for good" and message.round > number):
+        if message.round != number and not (variant == "for good" and message.round > number):
             return [effect]
-        if how == "private":
+        if variant == "private":
             if not message.private:
                 return [effect]
             deviant.note(f"silence: no private words to {sorted(targets)} in round {number}")
             bare = msgspec.structs.replace(message, private=b"", private_signature=b"")
             return [Send(effect.to, bare)]
         key = ("late", effect.to)
-        if how == "late" and key in deviant._lies:
+        if variant == "late" and key in deviant._lies:
             return [effect]
         deviant._lies[key] = True
-        deviant.note(f"silence: {how} to {sorted(targets)} in round {number}")
+        deviant.note(f"silence: {variant} to {sorted(targets)} in round {number}")
         return []
 
     return change
 
 
-def _not_carried(deviant: Deviant, effect: Send, how: str) -> list[Effect]:
+def _not_carried(deviant: Deviant, effect: Send, variant: str) -> list[Effect]:
     """Answer a forwarded request for private words correctly, not at all, or with garbage."""
-    if how == "answers":
+    if variant == "answers":
         return [effect]
-    deviant.note(f"silence: {how} where words are fetched for another")
-    if how == "silent":
+    deviant.note(f"silence: {variant} where words are fetched for another")
+    if variant == "silent":
         return []
     party, sealed = deviant.party, effect.message
-    inside = b"" if how == "empty" else deviant.rng.randbytes(len(sealed.inside))
-    if how == "nonsense" and deviant.rng.random() < 0.5:
+    inside = b"" if variant == "empty" else deviant.rng.randbytes(len(sealed.inside))
+    if variant == "nonsense" and deviant.rng.random() < 0.5:
         data = deviant.rng.randbytes(100)
         inside = SealedBox(PublicKey(sealed.box)).encrypt(data)
     text = _relay._signed_bytes(b"sealed", party.session, sealed, inside)
@@ -267,13 +267,13 @@ def false_ask(deviant: Deviant) -> Change:
 def replay(deviant: Deviant) -> Change:
     """Replay its own or another party's message, unchanged or for another round."""
     rng, number = deviant.rng, _a_round(deviant)
-    how = rng.choice(["repeats", "renumbered", "copies a peer"])
+    variant = rng.choice(["repeats", "renumbered", "copies a peer"])
 
     def change(effect: Send) -> list[Effect]:
         message = effect.message
         if not isinstance(message, Said):
             return [effect]
-        if how == "repeats":
+        if variant == "repeats":
             old = deviant.former.get(message.round - 1)
             if message.round >= number and old is not None:
                 deviant.note(f"replay: what it said from round {number} on, twice")
@@ -281,13 +281,13 @@ def replay(deviant: Deviant) -> Change:
             return [effect]
         if message.round != number:
             return [effect]
-        source = deviant.former if how == "renumbered" else deviant.heard
+        source = deviant.former if variant == "renumbered" else deviant.heard
         old = source.get(number - 1)
         if old is None:
             return [effect]
-        deviant.note(f"replay: {how} in round {number}")
+        deviant.note(f"replay: {variant} in round {number}")
         forged = msgspec.structs.replace(message, shared=old.shared)
-        if how == "renumbered" and rng.random() < 0.5:
+        if variant == "renumbered" and rng.random() < 0.5:
             return [Send(effect.to, msgspec.structs.replace(old, round=number))]  # old signature
         return [Send(effect.to, deviant.signed(forged, effect.to))]
 
@@ -297,21 +297,21 @@ def replay(deviant: Deviant) -> Change:
 def forgery(deviant: Deviant) -> Change:
     """Send an unsigned message, or forward one that its claimed author did not send."""
     rng, number, targets = deviant.rng, _a_round(deviant), deviant.some()
-    how = rng.choice(["unsigned", "other session", "false relay", "own second face"])
+    variant = rng.choice(["unsigned", "other session", "false relay", "own second face"])
 
     def change(effect: Send) -> list[Effect]:
         message = effect.message
         if not isinstance(message, Said) or message.round != number or effect.to not in targets:
             return [effect]
-        deviant.note(f"forgery: {how} in round {number} to {sorted(targets)}")
-        if how == "unsigned":
+        deviant.note(f"forgery: {variant} in round {number} to {sorted(targets)}")
+        if variant == "unsigned":
             return [Send(effect.to, msgspec.structs.replace(message, signature=bytes(64)))]
-        if how == "other session":
+        if variant == "other session":
             return [Send(effect.to, msgspec.structs.replace(message, session=b"another"))]
         bare = msgspec.structs.replace(
             message, private=b"", private_signature=b"", shared=_flipped(message.shared, rng)
         )
-        if how == "own second face":
+        if variant == "own second face":
             face = deviant.signed(bare, effect.to)
             return [Send(effect.to, Relay(deviant.party.number, face)), effect]
         author = rng.randrange(-1, deviant.party.n + 2)
@@ -378,11 +378,11 @@ def false_testimony(deviant: Deviant) -> Change:
 def wrong_computation(deviant: Deviant) -> Change:
     """Compute something else, and send what follows from it."""
     rng, party = deviant.rng, deviant.party
-    how, call, original = rng.choice(list(TAMPERED)), rng.randrange(6), party.program
+    variant, call, original = rng.choice(list(TAMPERED)), rng.randrange(6), party.program
 
     def program(mpc: Any) -> Any:
-        deviant.note(f"computes: {how}, call {call}")
-        TAMPERED[how](mpc, call, random.Random(call))
+        deviant.note(f"computes: {variant}, call {call}")
+        TAMPERED[variant](mpc, call, random.Random(call))
         return (yield from original(mpc))
 
     party.program = program

@@ -122,7 +122,7 @@ def right_answer(function: Function, values: list[int]) -> list[int]:
 
 
 class Deviation:
-    """How the corrupt parties deviate in one trial."""
+    """The deviations of the corrupt parties in one trial."""
 
     def __init__(self, rng: random.Random, n: int, degree: int, round_max: int) -> None:
         self.rng = rng

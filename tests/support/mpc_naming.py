@@ -334,7 +334,7 @@ class Wrong(AssertionError):
 
 @dataclass(frozen=True, slots=True)
 class Result:
-    """How a trial ended."""
+    """The outcome of a trial."""
 
     case: Case
     deviations: dict[str, list[str]]

@@ -44,7 +44,7 @@ def tighten(scenario: Scenario) -> Scenario:
 
 def deploy(scenario: Scenario, port: int) -> dict[str, Any]:
     """Return each process's output at the end of the day, with its exit code."""
-    with tempfile.TemporaryDirectory() as name, ExitStack() as held:
+    with tempfile.TemporaryDirectory() as name, ExitStack() as stack:
         home, running = Path(name), {}
         save_scenario(scenario, home / "day")
         arguments = f"init grid --scheme sealed --scenario day --sites 1 --base-port {port}".split()
@@ -54,11 +54,11 @@ def deploy(scenario: Scenario, port: int) -> dict[str, Any]:
             process = subprocess.Popen(
                 [*COMMAND, "node", file, "--once", "--json"],
                 env=os.environ | kernel | {"OPENBLAS_NUM_THREADS": "1"},
-                stdout=held.enter_context((home / file.stem).open("w")),
-                stderr=held.enter_context((home / "log").open("a")),
+                stdout=stack.enter_context((home / file.stem).open("w")),
+                stderr=stack.enter_context((home / "log").open("a")),
             )
-            running[file.stem] = held.enter_context(process)
-            held.callback(process.kill)
+            running[file.stem] = stack.enter_context(process)
+            stack.callback(process.kill)
         codes = {node: process.wait(DAY_S) for node, process in running.items()}
         if any(codes.values()):
             print(*(home / "log").read_text().splitlines()[-8:], sep="\n", file=sys.stderr)

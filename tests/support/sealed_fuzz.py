@@ -286,13 +286,13 @@ class Storm(World):
         honest = [name for name in self.cast.machines if name != self.corrupt]
         waiting = [str(name) for name in honest if not self.outcomes.get(name)]
         problems = [f"{' and '.join(waiting)} never ended"] if waiting else []
-        named = Counter[str]()
+        accusations = Counter[str]()
         for name in honest:
             for stopped in self.outcomes.get(name, []):
                 if isinstance(stopped, Stopped):
-                    named.update({*stopped.culprits} if name != SITES else {})
+                    accusations.update({*stopped.culprits} if name != SITES else {})
         degree = self.cast.group.agreement.degree
-        blamed = {name for name, count in named.items() if count > degree}
+        blamed = {name for name, count in accusations.items() if count > degree}
         problems += [f"{name} was named" for name in blamed - {self.corrupt}]
         for outcome in self.outcomes.get(SITES, []):
             problems += self._wrong(outcome)
