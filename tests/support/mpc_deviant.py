@@ -423,6 +423,12 @@ def _of_source(name: str) -> Callable[[Any, int, random.Random], None]:
     return tamper
 
 
+def _wrong_constant(mpc: Any, call: int, _: random.Random) -> None:
+    mpc.constant = _at_call(
+        mpc.constant, call, lambda shares: mpc.wrap(_more(shares.data), shares.bound)
+    )
+
+
 def _wrong_stream(name: str) -> Callable[[Any, int, random.Random], None]:
     def tamper(mpc: Any, _: int, rng: random.Random) -> None:
         streams = getattr(mpc.source, name, None)
@@ -443,7 +449,7 @@ TAMPERED: dict[str, Callable[[Any, int, random.Random], None]] = {
     "a wrong zero": _of_source("zero"),
     "a wrong mask of bits": _of_source("octal_random"),
     "a wrong zero of bits": _of_source("octal_zero"),
-    "a wrong constant": _of_source("constant"),
+    "a wrong constant": _wrong_constant,
     "a wrong known number": _of_source("known"),
     "another set key": _wrong_stream("_sets"),
     "another pair key": _wrong_stream("_pairs"),
