@@ -83,7 +83,7 @@ def test_an_answer_counts_once_and_then_nobody_is_asked(
     assert assessor.judge("site:b", nonce, b"anything") is None
 
 
-def test_what_was_good_expires_and_silence_then_refuses(
+def test_an_admission_expires_and_silence_then_rejects(
     assessor: PolicyAssessor, clock: Clock
 ) -> None:
     """A device that was replaced overnight has to show itself again."""
@@ -100,7 +100,7 @@ def test_what_was_good_expires_and_silence_then_refuses(
     assert assessor.lapsed("site:a") is None
 
 
-def test_who_never_was_good_is_not_refused_for_silence(
+def test_a_participant_that_was_never_admitted_is_not_rejected_for_silence(
     assessor: PolicyAssessor, clock: Clock
 ) -> None:
     """He is not let in, and may still come."""
@@ -114,7 +114,7 @@ def test_who_never_was_good_is_not_refused_for_silence(
 def test_octets_that_are_no_evidence_are_refused_with_a_digest(
     assessor: PolicyAssessor, evidence: bytes
 ) -> None:
-    """What was shown can be produced again as evidence against who showed it."""
+    """Presented evidence is stored, so that it can be held against its sender."""
     nonce = assessor.ask("site:a", KEY)
     judged = assessor.judge("site:a", nonce or b"", evidence)
     assert judged is not None
@@ -123,7 +123,7 @@ def test_octets_that_are_no_evidence_are_refused_with_a_digest(
 
 
 def test_a_changed_policy_file_counts_at_the_next_question(tmp_path: Path, clock: Clock) -> None:
-    """Whoever revokes edits a file and restarts nothing; a broken file changes nothing."""
+    """Editing the policy revokes without a restart, and an invalid file changes nothing."""
     path = tmp_path / "attestation.toml"
 
     def write(revoked: str, version: int) -> None:

@@ -57,9 +57,7 @@ def refused(gate: Gate, node: NodeId, evidence: Evidence, now_s: float = NOW_S) 
     return str(caught.value)
 
 
-def test_who_answers_what_was_asked_is_admitted_for_a_while(
-    gate: Gate, provider: SoftwareProvider
-) -> None:
+def test_a_valid_answer_admits_for_a_limited_time(gate: Gate, provider: SoftwareProvider) -> None:
     claims = gate.admit(ONE, answer(gate, provider), NOW_S)
     assert claims.hardware is False
     admission = gate.admission(ONE, NOW_S + VALID_S)
@@ -108,7 +106,7 @@ def test_a_wrong_answer_ends_an_earlier_admission(gate: Gate, provider: Software
 def test_a_new_policy_counts_at_once(
     gate: Gate, provider: SoftwareProvider, policy: Policy
 ) -> None:
-    """Whoever revokes a program does not wait for an hour."""
+    """Revoking a program takes effect at once."""
     gate.admit(ONE, answer(gate, provider), NOW_S)
     waiting = answer(gate, provider, OTHER)
     revoked = Revoked(measurements=(provider.measurement.hex(),))

@@ -38,7 +38,7 @@ def test_statuses_of_a_relaunched_domain_can_be_named(status: str) -> None:
     assert status in policy.program[0].statuses
 
 
-def test_what_a_file_does_not_say_is_strict() -> None:
+def test_omitted_keys_have_strict_defaults() -> None:
     """A forgotten key must not open a door."""
     policy = parse_policy("format = 1", "policy")
     assert policy == Policy()
@@ -73,7 +73,7 @@ def test_values_that_cannot_be_are_found_all_at_once() -> None:
     text = text.replace("snp = 8", "snp = 256").replace("= true", "= false")
     with pytest.raises(ConfigError) as caught:
         parse_policy(text, "p.toml")
-    found = str(caught.value)
+    message = str(caught.value)
     parts = (
         "key format",
         "key age_max_s",
@@ -84,19 +84,19 @@ def test_values_that_cannot_be_are_found_all_at_once() -> None:
         "is 256",
         "accept_software is false",
     )
-    assert [part for part in parts if part not in found] == []
+    assert [part for part in parts if part not in message] == []
     assert len(caught.value.findings) == len(parts)
 
 
 def test_a_file_that_is_none_is_refused(tmp_path: Path) -> None:
     with pytest.raises(SetupError, match="cannot be read"):
         read_policy(tmp_path / "none.toml")
-    for octets, reason in (
+    for data, reason in (
         (b"\xff\xfe", "not UTF-8"),
         (b"format = ", "not valid TOML"),
         (b"", "missing"),
     ):
-        (tmp_path / "p.toml").write_bytes(octets)
+        (tmp_path / "p.toml").write_bytes(data)
         with pytest.raises(ConfigError, match=reason):
             read_policy(tmp_path / "p.toml")
     deep = "a = " + "[" * 5000

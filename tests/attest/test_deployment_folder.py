@@ -29,14 +29,14 @@ def _quiet() -> Iterator[None]:
 
 
 def plan(**changes: object) -> scaffold.DeploymentPlan:
-    given = {
+    fields = {
         "name": "north",
         "scenario": "six-bus",
         "buses": tuple("abcde"),
         "counts": COUNTS,
         **changes,
     }
-    return scaffold.DeploymentPlan(**given)  # type: ignore[arg-type]
+    return scaffold.DeploymentPlan(**fields)  # type: ignore[arg-type]
 
 
 @pytest.fixture(scope="module")
@@ -50,17 +50,17 @@ def test_every_process_can_start_from_what_was_written(made: Path) -> None:
     """Names, roles, keys and peers agree between the files, for every process."""
     everyone = read_deployment(made / "deployment.toml").process
     assert len(everyone) == sum(COUNTS.values())
-    assert [bus for one in everyone for bus in one.buses] == list("abcde")
-    for one in everyone:
-        settings = read_settings(made / "nodes" / f"{one.node}.toml")
+    assert [bus for entry in everyone for bus in entry.buses] == list("abcde")
+    for entry in everyone:
+        settings = read_settings(made / "nodes" / f"{entry.node}.toml")
         signature = settings.signer().sign("test/1", b"x")
-        assert verify(bytes.fromhex(one.verify_key), "test/1", b"x", signature)
+        assert verify(bytes.fromhex(entry.verify_key), "test/1", b"x", signature)
         assert settings.credentials.server_context().minimum_version == ssl.TLSVersion.TLSv1_3
         assert len(settings.journal_key().reveal_to("test")) == 32
         others = {peer.node for peer in settings.peers()}
-        dials_only = one.role == "site"
+        dials_only = entry.role == "site"
         expected = {p.node for p in everyone if not (dials_only and p.role == "site")}
-        assert others == expected - {one.node}
+        assert others == expected - {entry.node}
 
 
 def test_evidence_is_asked_for_where_there_is_something_to_make_it_with(
@@ -88,14 +88,14 @@ def test_only_the_owner_can_read_secret_files(made: Path) -> None:
 def test_public_files_hold_no_secret_octets(made: Path) -> None:
     """`deployment.toml` and the rest are copied to everybody."""
     secrets = [p.read_bytes() for p in (made / "keys").iterdir() if p.stat().st_mode & 0o077 == 0]
-    secrets = [octets for octets in secrets if len(octets) == 32]
+    secrets = [secret for secret in secrets if len(secret) == 32]
     assert len(secrets) == 2 * sum(COUNTS.values()) + 1
     public = [path for path in made.rglob("*") if path.suffix in (".toml", ".md", ".pem")]
     for path in public:
         text = path.read_bytes()
-        for octets in secrets:
-            assert octets not in text
-            assert octets.hex().encode() not in text
+        for secret in secrets:
+            assert secret not in text
+            assert secret.hex().encode() not in text
 
 
 def test_wrong_numbers_are_found_all_at_once(tmp_path: Path) -> None:
@@ -138,9 +138,9 @@ def test_broken_rules_across_entries_are_found_all_at_once(made: Path, tmp_path:
     (tmp_path / "deployment.toml").write_text(text)
     with pytest.raises(ConfigError) as caught:
         read_deployment(tmp_path / "deployment.toml")
-    found = str(caught.value)
+    output = str(caught.value)
     parts = ("format", "degree", "47001 is taken", "stands there twice", "64 hex", "bus c belongs")
-    assert [part for part in parts if part not in found] == []
+    assert [part for part in parts if part not in output] == []
     assert len(caught.value.findings) == len(parts)
 
 
@@ -168,11 +168,11 @@ def test_the_verb_says_what_it_wrote(tmp_path: Path) -> None:
     arguments = ["init", str(tmp_path / "d"), "--scenario", "six-bus", "--sites", "2", "--json"]
     done = CliRunner().invoke(cli, arguments, standalone_mode=False)
     assert done.exception is None
-    found = json.loads(done.stdout)
-    assert [p["role"] for p in found["processes"]].count("validator") == 4
-    for process in found["processes"]:
+    output = json.loads(done.stdout)
+    assert [p["role"] for p in output["processes"]].count("validator") == 4
+    for process in output["processes"]:
         assert read_settings(Path(process["config"])).me.verify_key == process["verify_key"]
-    buses = [bus for process in found["processes"] for bus in process["buses"]]
+    buses = [bus for process in output["processes"] for bus in process["buses"]]
     assert buses == ["grid", "mill", "farm", "village", "school", "depot"]
 
 
@@ -207,7 +207,7 @@ def test_sealed_keys_open_with_their_root_only(tmp_path: Path) -> None:
             assert seed not in path.read_bytes()
             assert journal_key not in path.read_bytes()
     assert b"ENCRYPTED" in settings.credentials.key.read_bytes()
-    assert all(one.is_sealed and not one.problems for one in KeyFolder(folder).states(0.0))
+    assert all(entry.is_sealed and not entry.problems for entry in KeyFolder(folder).states(0.0))
     root.write_bytes(bytes(32))
     with pytest.raises(SetupError, match="cannot be unsealed"):
         settings.signer()

@@ -33,14 +33,14 @@ def _quiet() -> Iterator[None]:
 
 @pytest.fixture
 def folder(tmp_path: Path) -> Path:
-    made = tmp_path / "d"
-    given = {"name": "d", "scenario": "six-bus", "buses": ("a", "b"), "counts": COUNTS}
-    scaffold.create(made, scaffold.DeploymentPlan(**given))  # type: ignore[arg-type]
-    return made
+    path = tmp_path / "d"
+    fields = {"name": "d", "scenario": "six-bus", "buses": ("a", "b"), "counts": COUNTS}
+    scaffold.create(path, scaffold.DeploymentPlan(**fields))  # type: ignore[arg-type]
+    return path
 
 
 def called(*arguments: object) -> Result:
-    return CliRunner().invoke(cli, [str(one) for one in arguments], standalone_mode=False)
+    return CliRunner().invoke(cli, [str(item) for item in arguments], standalone_mode=False)
 
 
 def answer(*arguments: object) -> dict[str, Any]:
@@ -135,8 +135,8 @@ def test_a_new_signature_key_is_named_in_the_directory(folder: Path) -> None:
 
 def test_a_validator_keeps_its_signature_key(tmp_path: Path) -> None:
     counts = {**COUNTS, "validator": 4, "worker": 1}
-    given = {"name": "d", "scenario": "six-bus", "buses": ("a", "b"), "counts": counts}
-    scaffold.create(tmp_path / "d", scaffold.DeploymentPlan(**given))  # type: ignore[arg-type]
+    fields = {"name": "d", "scenario": "six-bus", "buses": ("a", "b"), "counts": counts}
+    scaffold.create(tmp_path / "d", scaffold.DeploymentPlan(**fields))  # type: ignore[arg-type]
     done = called("key", "rotate", tmp_path / "d", "validator-1", "worker-1", "--signature")
     assert isinstance(done.exception, InputError)
     assert "the ledger knows by its key" in str(done.exception)
@@ -150,9 +150,9 @@ def test_show_names_what_is_wrong_and_shows_no_secret(folder: Path) -> None:
     (keys / "party-2.seed").write_bytes(bytes(32))
     (keys / "party-3.pem").write_bytes((keys / "party-2.pem").read_bytes())
     (keys / "operator.key").unlink()
-    found = answer("key", "show", folder)
-    assert found["sound"] is False
-    problems = {one["node"]: " ".join(one["problems"]) for one in found["keys"]}
+    report = answer("key", "show", folder)
+    assert report["sound"] is False
+    problems = {item["node"]: " ".join(item["problems"]) for item in report["keys"]}
     assert "read by others" in problems["party-1"]
     assert "not the key" in problems["party-2"]
     assert "does not name party party-3" in problems["party-3"]
@@ -161,8 +161,8 @@ def test_show_names_what_is_wrong_and_shows_no_secret(folder: Path) -> None:
     assert problems["site-1"] == ""
     done = called("key", "show", folder)
     assert done.return_value == 1
-    for octets in secrets:
-        assert octets.hex() not in done.output + json.dumps(found)
+    for data in secrets:
+        assert data.hex() not in done.output + json.dumps(report)
     assert isinstance(called("key", "show", folder, "nobody").exception, InputError)
 
 
@@ -176,8 +176,8 @@ def test_show_tells_when_certificates_end(folder: Path, days: float, word: str) 
 
 def test_a_sealed_deployment_stays_sealed_when_keys_are_rotated(tmp_path: Path) -> None:
     folder, root = tmp_path / "d", tmp_path / "root"
-    given = {"name": "d", "scenario": "six-bus", "buses": ("a", "b"), "counts": COUNTS}
-    plan = scaffold.DeploymentPlan(**given, software_root=root, is_sealed=True)  # type: ignore[arg-type]
+    fields = {"name": "d", "scenario": "six-bus", "buses": ("a", "b"), "counts": COUNTS}
+    plan = scaffold.DeploymentPlan(**fields, software_root=root, is_sealed=True)  # type: ignore[arg-type]
     scaffold.create(folder, plan)
     answer("key", "rotate", folder)
     answer("key", "rotate", folder, "party-1", "--signature")
@@ -187,7 +187,7 @@ def test_a_sealed_deployment_stays_sealed_when_keys_are_rotated(tmp_path: Path) 
         settings.signer()
         settings.credentials.server_context()
         assert b"ENCRYPTED" in settings.credentials.key.read_bytes()
-    assert all(one["is_sealed"] for one in answer("key", "show", folder)["keys"])
+    assert all(item["is_sealed"] for item in answer("key", "show", folder)["keys"])
     root.unlink()
     assert isinstance(called("key", "rotate", folder).exception, SetupError)
 
@@ -204,10 +204,10 @@ def test_software_evidence_passes_in_development_and_is_called_not_hardware(fold
     quoted = answer("key", "attest", folder, "party-1", "--nonce", NONCE)
     assert quoted["hardware"] is False
     verify = ["verify", "--attestation", quoted["path"], *asked(folder), "--nonce", NONCE]
-    found = answer(*verify)
-    assert found["accepted"] is True
-    assert found["attestations"][0]["hardware"] is False
-    assert found["attestations"][0]["measurement"] == quoted["measurement"]
+    report = answer(*verify)
+    assert report["accepted"] is True
+    assert report["attestations"][0]["hardware"] is False
+    assert report["attestations"][0]["measurement"] == quoted["measurement"]
     done = called(*verify)
     assert done.return_value == 0
     assert "NOT hardware" in done.output
@@ -221,8 +221,8 @@ def test_evidence_for_another_process_or_nonce_does_not_pass(folder: Path) -> No
     ):
         done = called("verify", "--attestation", path, *options, "--json")
         assert done.return_value == 1
-        (found,) = json.loads(done.stdout)["attestations"]
-        assert found["problems"] == [
+        (report,) = json.loads(done.stdout)["attestations"]
+        assert report["problems"] == [
             "the evidence is bound to another key or another nonce than that of the challenge"
         ]
 
@@ -237,8 +237,8 @@ def test_a_production_policy_refuses_software_evidence(folder: Path, tmp_path: P
     options[1] = tmp_path / "p" / "attestation.toml"
     done = called("verify", "--attestation", path, *options, "--nonce", NONCE, "--json")
     assert done.return_value == 1
-    (found,) = json.loads(done.stdout)["attestations"]
-    assert "is not hardware" in found["problems"][0]
+    (report,) = json.loads(done.stdout)["attestations"]
+    assert "is not hardware" in report["problems"][0]
     production = called("key", "attest", tmp_path / "p", "worker-1", "--nonce", NONCE)
     assert isinstance(production.exception, InputError)
     assert "names no software_root" in str(production.exception)
@@ -252,9 +252,9 @@ def test_published_evidence_passes_through_the_verb(tmp_path: Path) -> None:
     (tmp_path / "p.toml").write_text(text)
     verify = ["verify", "--attestation", tmp_path / "e.json", "--policy", tmp_path / "p.toml"]
     verify += ["--report-data", sample.bound.hex()]
-    found = answer(*verify, "--now", "2025-06-21T12:00:00Z")
-    assert found["accepted"] is True
-    assert found["attestations"][0]["hardware"] is True
+    report = answer(*verify, "--now", "2025-06-21T12:00:00Z")
+    assert report["accepted"] is True
+    assert report["attestations"][0]["hardware"] is True
     late = called(*verify, "--now", "2025-08-01", "--json")
     assert late.return_value == 1
     assert "expired at" in json.loads(late.stdout)["attestations"][0]["problems"][0]
@@ -276,16 +276,16 @@ def test_evidence_that_is_bound_to_nothing_is_not_looked_at(
 ) -> None:
     """A verdict without a question would accept what somebody else was told yesterday."""
     path = answer("key", "attest", folder, "party-1", "--nonce", NONCE)["path"]
-    given = [str(folder / "attestation.toml") if one == "P" else one for one in options]
-    done = called("verify", "--attestation", path, *given)
+    fields = [str(folder / "attestation.toml") if item == "P" else item for item in options]
+    done = called("verify", "--attestation", path, *fields)
     assert isinstance(done.exception, InputError)
     assert len(done.exception.findings) == count
 
 
 def test_files_that_are_no_evidence_are_findings(folder: Path, tmp_path: Path) -> None:
     path = tmp_path / "x.json"
-    for octets in (b"", b"{", b"[]", b'{"type": "Evidence", "kind": "sgx9", "statement": ""}'):
-        path.write_bytes(octets)
+    for data in (b"", b"{", b"[]", b'{"type": "Evidence", "kind": "sgx9", "statement": ""}'):
+        path.write_bytes(data)
         done = called("verify", "--attestation", path, *asked(folder), "--nonce", NONCE)
         assert isinstance(done.exception, VeilgridError)
         assert done.exception.exit_code == 2

@@ -30,16 +30,16 @@ NONE = amd.Firmware(0, 0, 0, 0)
 def reasons(platform: Platform | Enclave, evidence: Evidence, now_s: float = NOW_S) -> list[str]:
     try:
         if isinstance(platform, Platform):
-            found = amd.inspect(evidence, now_s, NONE, platform.roots)
+            result = amd.inspect(evidence, now_s, NONE, platform.roots)
         else:
-            found = nitro.inspect(evidence, now_s, platform.roots)
+            result = nitro.inspect(evidence, now_s, platform.roots)
     except Forged as forged:
         return list(forged.problems)
-    return list(found.problems)
+    return list(result.problems)
 
 
 def test_a_sound_platform_passes_under_its_own_root_only() -> None:
-    """Whoever makes chips of his own is not AMD."""
+    """A self-made certificate chain does not end in AMD's root."""
     for platform in (Platform(), Enclave()):
         evidence = platform.evidence()
         assert reasons(platform, evidence) == []
@@ -64,18 +64,18 @@ WRONG_REPORTS = {
 @pytest.mark.parametrize("reason", list(WRONG_REPORTS))
 def test_a_signed_report_that_breaks_a_rule_is_refused_for_it(reason: str) -> None:
     platform = Platform()
-    (found,) = reasons(platform, platform.evidence(**WRONG_REPORTS[reason]))
-    assert reason in found
+    (result,) = reasons(platform, platform.evidence(**WRONG_REPORTS[reason]))
+    assert reason in result
 
 
 @pytest.mark.parametrize("at", range(4))
 def test_each_firmware_version_is_compared(at: int) -> None:
     """An old part of the firmware must not hide behind a new certificate."""
-    octets = bytearray([3, 0, 0, 0, 0, 0, 8, 115])
-    octets[(0, 1, 6, 7)[at]] += 1
+    data = bytearray([3, 0, 0, 0, 0, 0, 8, 115])
+    data[(0, 1, 6, 7)[at]] += 1
     platform = Platform()
-    (found,) = reasons(platform, platform.evidence(firmware=(0x180, bytes(octets))))
-    assert "other firmware" in found
+    (result,) = reasons(platform, platform.evidence(firmware=(0x180, bytes(data))))
+    assert "other firmware" in result
     minimum = amd.Firmware(*(1 + (3, 0, 8, 115)[at] if at == n else 0 for n in range(4)))
     assert amd.inspect(platform.evidence(), NOW_S, minimum, platform.roots).status == "OutOfDate"
 
@@ -92,15 +92,15 @@ def test_later_generations_are_read_by_their_own_layout() -> None:
     """Turin names itself by eight octets, and has its versions at other places."""
     genoa = Platform(chip=chip(x2=b"\x16\x08Genoa-B1"))
     assert reasons(genoa, genoa.evidence()) == []
-    name, octets = CHIP[:8], bytes([1, 3, 0, 8, 0, 0, 0, 115])
+    name, data = CHIP[:8], bytes([1, 3, 0, 8, 0, 0, 0, 115])
     for written in (name, b"\x04\x08" + name):
         turin = Platform(chip=chip(x2=b"\x16\x08Turin-B0", x4=written, x3_9=number(1)))
         report = {"chip": (0x1A0, name.ljust(64, b"\0")), "version": (0, struct.pack("<I", 5))}
-        evidence = turin.evidence(firmware=(0x180, octets), **report)
+        evidence = turin.evidence(firmware=(0x180, data), **report)
         assert reasons(turin, evidence) == []
-        found = amd.inspect(evidence, NOW_S, amd.Firmware(3, 0, 8, 115, 2), turin.roots)
-        assert (found.status, found.registers["firmware"]) == ("OutOfDate", "1.3.0.8.115")
-        other = turin.evidence(firmware=(0x180, b"\x02" + octets[1:]), **report)
+        result = amd.inspect(evidence, NOW_S, amd.Firmware(3, 0, 8, 115, 2), turin.roots)
+        assert (result.status, result.registers["firmware"]) == ("OutOfDate", "1.3.0.8.115")
+        other = turin.evidence(firmware=(0x180, b"\x02" + data[1:]), **report)
         assert "other firmware" in reasons(turin, other)[0]
 
 
@@ -146,8 +146,8 @@ WRONG_CHAINS = [
 def test_a_chain_that_breaks_a_rule_is_refused_for_it(
     platform: Platform | Enclave, reason: str
 ) -> None:
-    (found,) = reasons(platform, platform.evidence())
-    assert reason in found
+    (result,) = reasons(platform, platform.evidence())
+    assert reason in result
 
 
 @pytest.mark.parametrize("platform", [Platform(), Enclave()])
@@ -155,9 +155,9 @@ def test_a_chain_that_breaks_a_rule_is_refused_for_it(
 def test_every_certificate_of_a_chain_has_to_be_valid(
     platform: Platform | Enclave, days: int, word: str
 ) -> None:
-    found = reasons(platform, platform.evidence(), NOW_S + days * 86_400)
-    assert len(found) == 3
-    assert all(word in one for one in found)
+    result = reasons(platform, platform.evidence(), NOW_S + days * 86_400)
+    assert len(result) == 3
+    assert all(word in problem for problem in result)
 
 
 WRONG_DOCUMENTS: list[tuple[str, dict[str, Any]]] = [
@@ -190,15 +190,15 @@ def test_a_signed_document_that_breaks_a_rule_is_refused_for_it(
     reason: str, changes: dict[str, Any]
 ) -> None:
     enclave = Enclave()
-    (found,) = reasons(enclave, enclave.evidence(**changes))
-    assert reason in found
+    (result,) = reasons(enclave, enclave.evidence(**changes))
+    assert reason in result
 
 
 def test_a_document_without_user_data_is_bound_to_nothing() -> None:
     enclave = Enclave()
     for value in (None, ...):
-        found = nitro.inspect(enclave.evidence(user_data=value), NOW_S, enclave.roots)
-        assert found.bound == b""
+        result = nitro.inspect(enclave.evidence(user_data=value), NOW_S, enclave.roots)
+        assert result.bound == b""
 
 
 def test_a_tagged_document_is_the_same() -> None:
@@ -210,8 +210,8 @@ def test_a_tagged_document_is_the_same() -> None:
     assert reasons(enclave, tagged) == []
     for tag in (17, 98):
         wrong = cbor2.dumps(cbor2.CBORTag(tag, message))
-        found = reasons(enclave, msgspec.structs.replace(evidence, statement=wrong))
-        assert found == ["the document is not a COSE_Sign1 message"], tag
+        result = reasons(enclave, msgspec.structs.replace(evidence, statement=wrong))
+        assert result == ["the document is not a COSE_Sign1 message"], tag
 
 
 @given(octets=st.binary(max_size=400), kind=st.sampled_from(["nitro", "sev-snp", "sgx", "tdx"]))
@@ -233,7 +233,7 @@ def test_any_octets_are_refused_with_a_reason(octets: bytes, kind: str) -> None:
 def test_a_changed_chain_is_refused_with_a_reason(at: int, flip: int) -> None:
     """Certificates with one wrong octet reach the deepest parts of the parser."""
     enclave = Enclave()
-    octets = bytearray(enclave.evidence().statement)
-    octets[at % len(octets)] ^= flip
-    changed = Evidence(kind="nitro", statement=bytes(octets))
-    assert reasons(enclave, changed), at % len(octets)
+    data = bytearray(enclave.evidence().statement)
+    data[at % len(data)] ^= flip
+    changed = Evidence(kind="nitro", statement=bytes(data))
+    assert reasons(enclave, changed), at % len(data)

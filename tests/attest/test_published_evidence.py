@@ -21,14 +21,14 @@ def sample(request: pytest.FixtureRequest) -> Sample:
 
 
 def judged(sample: Sample, **changes: object) -> Appraisal:
-    given = {
+    fields = {
         "evidence": sample.evidence,
         "policy": sample.policy,
         "now_s": sample.now_s,
         "bound": sample.bound,
         **changes,
     }
-    return examine(**given)  # type: ignore[arg-type]
+    return examine(**fields)  # type: ignore[arg-type]
 
 
 def only(verdict: Appraisal) -> str:
@@ -58,7 +58,7 @@ def test_evidence_is_refused_long_before_and_after_its_time(sample: Sample, days
         return
     assert verdict.claims is None
     words = ("is dated", "is not valid before") if days < 0 else ("expired at",)
-    assert all(any(word in one for word in words) for one in verdict.problems)
+    assert all(any(word in item for word in words) for item in verdict.problems)
 
 
 def test_evidence_for_another_nonce_is_refused(sample: Sample) -> None:
@@ -71,14 +71,14 @@ def test_a_program_that_is_not_listed_is_refused(sample: Sample) -> None:
     listed = sample.policy.program[0]
     other = replaced(listed, measurement="ab" * (len(listed.measurement) // 2))
     verdict = judged(sample, policy=replaced(sample.policy, program=(other,)))
-    assert any("is not in the policy" in one for one in verdict.problems)
+    assert any("is not in the policy" in item for item in verdict.problems)
     wrong_kind = replaced(listed, kind="software")
     verdict = judged(sample, policy=replaced(sample.policy, program=(wrong_kind,)))
-    assert any("is not in the policy" in one for one in verdict.problems)
+    assert any("is not in the policy" in item for item in verdict.problems)
     assert judged(sample, policy=Policy()).problems
 
 
-def test_what_is_revoked_is_refused_by_name(sample: Sample) -> None:
+def test_revoked_identifiers_are_rejected_by_name(sample: Sample) -> None:
     measurement = sample.policy.program[0].measurement
     verdict = judged(
         sample, policy=replaced(sample.policy, revoked=Revoked(measurements=(measurement,)))
@@ -88,22 +88,22 @@ def test_what_is_revoked_is_refused_by_name(sample: Sample) -> None:
 
 def found_in(sample: Sample) -> tuple[str, ...]:
     if sample.evidence.kind == "sev-snp":
-        found = amd.inspect(sample.evidence, sample.now_s, amd.Firmware(0, 0, 0, 0))
+        contents = amd.inspect(sample.evidence, sample.now_s, amd.Firmware(0, 0, 0, 0))
     elif sample.evidence.kind == "nitro":
-        found = nitro.inspect(sample.evidence, sample.now_s)
+        contents = nitro.inspect(sample.evidence, sample.now_s)
     else:
         from veilgrid.attest import intel
 
-        found = intel.inspect(sample.evidence, sample.now_s)
-    return tuple(sorted(found.certificates)), tuple(sorted(found.chips))  # type: ignore[return-value]
+        contents = intel.inspect(sample.evidence, sample.now_s)
+    return tuple(sorted(contents.certificates)), tuple(sorted(contents.chips))  # type: ignore[return-value]
 
 
 def test_revoked_certificates_and_chips_are_refused(sample: Sample) -> None:
-    """Whoever learns that a chip's key was stolen puts it on the list."""
+    """A chip whose key was stolen can be revoked in the policy."""
     certificates, chips = found_in(sample)
     assert len(certificates) >= 3
-    for one in certificates:
-        listed = replaced(sample.policy, revoked=Revoked(certificates=(one,)))
+    for item in certificates:
+        listed = replaced(sample.policy, revoked=Revoked(certificates=(item,)))
         assert only(judged(sample, policy=listed)).startswith("certificate")
     (chip,) = chips
     listed = replaced(sample.policy, revoked=Revoked(chips=(chip,)))
@@ -156,9 +156,9 @@ SGX = {
 def test_each_changed_field_of_a_quote_is_refused_with_its_reason(field: str) -> None:
     sample = SAMPLES["sgx"]()
     at, reason = {**QUOTE, **SGX}[field]
-    octets = bytearray(sample.evidence.statement)
-    octets[at] ^= 1
-    verdict = judged(sample, evidence=replaced(sample.evidence, statement=bytes(octets)))
+    data = bytearray(sample.evidence.statement)
+    data[at] ^= 1
+    verdict = judged(sample, evidence=replaced(sample.evidence, statement=bytes(data)))
     assert verdict.claims is None
     assert reason in only(verdict)
 
@@ -170,12 +170,12 @@ def test_no_octet_of_a_quote_can_be_changed(kind: str) -> None:
     dcap-qvl looks at the low octet of that number only; what is inside is signed.
     """
     sample = SAMPLES[kind]()
-    octets = sample.evidence.statement
-    last = octets.rindex(b"-----END")
+    data = sample.evidence.statement
+    last = data.rindex(b"-----END")
     for at in range(0, last, 17):
-        if octets[at : at + 1] in b"\r\n" or (kind, at) == ("tdx", 765):
+        if data[at : at + 1] in b"\r\n" or (kind, at) == ("tdx", 765):
             continue
-        changed = octets[:at] + bytes([octets[at] ^ 1]) + octets[at + 1 :]
+        changed = data[:at] + bytes([data[at] ^ 1]) + data[at + 1 :]
         verdict = judged(sample, evidence=replaced(sample.evidence, statement=changed))
         assert verdict.claims is None, f"octet {at}"
 
@@ -208,7 +208,7 @@ def test_each_changed_field_of_the_collateral_is_refused_with_its_reason(field: 
         changed = json.dumps({**whole, field: text[:at] + other + text[at + 1 :]})
         verdict = judged(sample, evidence=replaced(sample.evidence, collateral=changed))
         assert verdict.claims is None, f"{field} at {at}"
-        assert any(re.search(COLLATERAL[field], one) for one in verdict.problems), verdict
+        assert any(re.search(COLLATERAL[field], item) for item in verdict.problems), verdict
         tried += 1
     assert tried > 20
     for missing in ({k: v for k, v in whole.items() if k != field}, {**whole, field: 3}):
@@ -248,18 +248,18 @@ REPORT = {
 def test_each_changed_field_of_a_report_is_refused_with_its_reason(field: str) -> None:
     sample = sev_snp()
     at, reason = REPORT[field]
-    octets = bytearray(sample.evidence.statement)
-    octets[at] ^= 0x10
-    verdict = judged(sample, evidence=replaced(sample.evidence, statement=bytes(octets)))
+    data = bytearray(sample.evidence.statement)
+    data[at] ^= 0x10
+    verdict = judged(sample, evidence=replaced(sample.evidence, statement=bytes(data)))
     assert verdict.claims is None
-    assert any(reason in one for one in verdict.problems), verdict.problems
+    assert any(reason in item for item in verdict.problems), verdict.problems
 
 
 def test_no_octet_of_a_report_can_be_changed() -> None:
     sample = sev_snp()
-    octets = sample.evidence.statement
-    for at in range(0, len(octets), 5):
-        changed = octets[:at] + bytes([octets[at] ^ 1]) + octets[at + 1 :]
+    data = sample.evidence.statement
+    for at in range(0, len(data), 5):
+        changed = data[:at] + bytes([data[at] ^ 1]) + data[at + 1 :]
         verdict = judged(sample, evidence=replaced(sample.evidence, statement=changed))
         assert verdict.claims is None, f"octet {at}"
 
@@ -272,14 +272,16 @@ def test_certificates_of_another_chip_or_in_another_order_are_refused() -> None:
         evidence = replaced(sample.evidence, certificates=certificates)
         return judged(sample, evidence=evidence).problems
 
-    assert any("another chip" in one for one in problems(other.evidence.certificates[0], ask, ark))
-    assert any("was not signed by" in one for one in problems(chip, ark, ask))
-    assert any("is not a pinned one" in one for one in problems(chip, ask, ask))
+    assert any(
+        "another chip" in item for item in problems(other.evidence.certificates[0], ask, ark)
+    )
+    assert any("was not signed by" in item for item in problems(chip, ark, ask))
+    assert any("is not a pinned one" in item for item in problems(chip, ask, ask))
     assert "three certificates" in problems(chip, ask)[0]
     for number, name in enumerate(("the chip", "AMD's intermediate", "AMD's root")):
         broken = list(sample.evidence.certificates)
         broken[number] = broken[number][:-1] + bytes([broken[number][-1] ^ 1])
-        assert any(name in one for one in problems(*broken)), name
+        assert any(name in item for item in problems(*broken)), name
         broken[number] = b"\x30\x03abc"
         assert problems(*broken) == (f"the certificate of {name} is malformed",)
 
@@ -307,12 +309,12 @@ def test_a_machine_in_debug_mode_is_refused_unless_the_policy_says_otherwise() -
 
 def test_no_octet_of_a_document_can_be_changed() -> None:
     sample = SAMPLES["nitro"]()
-    octets = sample.evidence.statement
-    for at in range(0, len(octets), 7):
-        changed = octets[:at] + bytes([octets[at] ^ 1]) + octets[at + 1 :]
+    data = sample.evidence.statement
+    for at in range(0, len(data), 7):
+        changed = data[:at] + bytes([data[at] ^ 1]) + data[at + 1 :]
         verdict = judged(sample, evidence=replaced(sample.evidence, statement=changed))
         assert verdict.claims is None, f"octet {at}"
-    for changed in (octets + b"\0", octets[:-1], b"", b"\xff" * 100, b"\x81" * 100_000):
+    for changed in (data + b"\0", data[:-1], b"", b"\xff" * 100, b"\x81" * 100_000):
         verdict = judged(sample, evidence=replaced(sample.evidence, statement=changed))
         assert verdict.claims is None
 

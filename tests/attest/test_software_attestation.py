@@ -33,13 +33,13 @@ def provider() -> SoftwareProvider:
 
 
 def accepting(provider: SoftwareProvider, **changes: object) -> Policy:
-    given = {
+    fields = {
         "accept_software": True,
         "software_roots": (provider.root_key.hex(),),
         "program": (Program(kind="software", measurement=provider.measurement.hex()),),
         **changes,
     }
-    return Policy(**given)  # type: ignore[arg-type]
+    return Policy(**fields)  # type: ignore[arg-type]
 
 
 def quoted(provider: SoftwareProvider) -> Evidence:
@@ -136,7 +136,7 @@ def test_key_and_nonce_cannot_be_shifted_into_each_other() -> None:
     """H(key || nonce) without a length would let another pair give the same digest."""
     seen = {binding(bytes(n), bytes(64 - n)) for n in range(0, 49)}
     assert len(seen) == 49
-    assert {len(one) for one in seen} == {64}
+    assert {len(item) for item in seen} == {64}
     with pytest.raises(InvariantError):
         binding(KEY, bytes(15))
 
@@ -145,7 +145,7 @@ def test_key_and_nonce_cannot_be_shifted_into_each_other() -> None:
 
 
 @given(octets=st.binary(max_size=200), label=st.text(max_size=20))
-def test_what_is_sealed_opens_again(octets: bytes, label: str) -> None:
+def test_sealed_data_can_be_unsealed(octets: bytes, label: str) -> None:
     provider = SoftwareProvider(Secret(ROOT), MEASUREMENT)
     for to in ("program", "root"):
         sealed = provider.seal(Secret(octets), label, to)  # type: ignore[arg-type]
@@ -189,9 +189,9 @@ def test_no_octet_of_what_is_sealed_can_be_changed() -> None:
 
 def test_a_root_is_made_once_and_read_again(tmp_path: Path) -> None:
     path = tmp_path / "deep" / "root"
-    made = SoftwareProvider.create(path)
+    created = SoftwareProvider.create(path)
     assert path.stat().st_mode & 0o777 == 0o600
-    assert SoftwareProvider.load(path).root_key == made.root_key
+    assert SoftwareProvider.load(path).root_key == created.root_key
     with pytest.raises(SetupError, match="already exists"):
         SoftwareProvider.create(path)
     path.write_bytes(b"short")
@@ -216,12 +216,12 @@ def test_no_root_shows_in_texts_evidence_or_logs(
             provider.unseal(wrong, "seed")
         shown += [str(caught.value), repr(caught.value)]
     shown.append(str(verify(evidence, accepting(provider), NOW_S, binding(KEY, NONCE))))
-    for octets in (ROOT, canary.reveal_to("test")):
+    for data in (ROOT, canary.reveal_to("test")):
         for text in shown:
-            assert repr(octets)[2:-1] not in text
-            assert octets.hex() not in text
-        assert octets not in evidence.statement
-        assert octets not in sealed
+            assert repr(data)[2:-1] not in text
+            assert data.hex() not in text
+        assert data not in evidence.statement
+        assert data not in sealed
     assert not hasattr(provider, "__dict__")
 
 

@@ -22,8 +22,8 @@ def requests() -> list[Request]:
     signed = []
     for client, operation in course():
         numbers[client] = numbers.get(client, 0) + 1
-        own = (NOTARY, SIGNERS[client], client, numbers[client], (encode(operation),))
-        signed.append(signed_request(*own))
+        fields = (NOTARY, SIGNERS[client], client, numbers[client], (encode(operation),))
+        signed.append(signed_request(*fields))
     return signed
 
 
@@ -34,31 +34,33 @@ def test_a_day_ends_the_same_with_a_validator_killed_on_the_way(
 ) -> None:
     """The same application on both: a service fed by hand agrees with four under the engine."""
     monkeypatch.setenv("PYTHONPATH", str(Path(__file__).parents[2]))
-    day, own = requests(), Service(coordination_of(GENESIS), GENESIS, 64, 128)
+    day, reference = requests(), Service(coordination_of(GENESIS), GENESIS, 64, 128)
     with LocalNet(GENESIS, application="tests.support.cometbft_day:coordination_of") as engine:
         engine.start()
-        for number, one in enumerate(day):
+        for number, request in enumerate(day):
             if number == 5:
                 engine.kill(3)
             if number == 12:
                 engine.revive(3)
             with engine.client(number % 3) as client:
-                data = client.commit(encode(one))
-            own.execute(own.sequence + 1, Batch((one,)))
-            results = own.cached(one.client, one.number)
+                data = client.commit(encode(request))
+            reference.execute(reference.sequence + 1, Batch((request,)))
+            results = reference.cached(request.client, request.number)
             assert results is not None
             assert data == encode(results), "what the engine's validators found is what we find"
-        summary = encode(own.summary(own.moment()))
+        summary = encode(reference.summary(reference.moment()))
         for index in range(4):
             engine.wait_for(index, "summary", summary)
-    results_ = [decode_result(own.cached(one.client, one.number)[0]) for one in day]  # type: ignore[index]
+    results_ = [
+        decode_result(reference.cached(request.client, request.number)[0]) for request in day
+    ]  # type: ignore[index]
     assert isinstance(results_[3], Refused)
     assert results_[-1] == Done()
-    assert own.state.closed[DAY]
+    assert reference.state.closed[DAY]
 
 
 @NEEDS
-def test_what_the_engine_refuses_is_said() -> None:
+def test_a_rejection_by_the_engine_is_reported() -> None:
     """A request under a foreign key never reaches a block."""
     foreign = signed_request(NOTARY, SIGNERS["site:a"], "operator", 1, (b"x",))
     with LocalNet(GENESIS) as engine:
@@ -68,7 +70,7 @@ def test_what_the_engine_refuses_is_said() -> None:
 
 
 def test_without_the_engine_the_reason_names_the_command(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Whoever asks for it is told how to get it."""
+    """The error explains how to install it."""
     monkeypatch.setattr(module, "find_engine", lambda: None)
     with pytest.raises(SetupError, match="make cometbft"):
         LocalNet(GENESIS)
@@ -77,7 +79,7 @@ def test_without_the_engine_the_reason_names_the_command(monkeypatch: pytest.Mon
 def test_settings_are_replaced_where_they_stand_and_missing_ones_are_named() -> None:
     """A key that another version does not know would be lost silently."""
     text = 'a = 1\n[p2p]\na = 2\nb = "x"\n[rpc]\na = 3\n'
-    told = configured(text, {"p2p": {"a": "9"}, "": {"a": "8"}})
-    assert told == 'a = 8\n[p2p]\na = 9\nb = "x"\n[rpc]\na = 3\n'
+    result = configured(text, {"p2p": {"a": "9"}, "": {"a": "8"}})
+    assert result == 'a = 8\n[p2p]\na = 9\nb = "x"\n[rpc]\na = 3\n'
     with pytest.raises(SetupError, match=r"rpc\.c"):
         configured(text, {"rpc": {"c": "1"}})

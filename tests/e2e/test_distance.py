@@ -19,7 +19,8 @@ from veilgrid.bench.latency import check_model, predicted
 from veilgrid.bench.network_namespaces import Namespaces, apart
 from veilgrid.errors import SetupError
 from veilgrid.machine import NodeId
-from veilgrid.runtime.supervisor.supervisor import Deployment, run_in_process, run_processes
+from veilgrid.runtime.supervisor.in_process import run_in_process
+from veilgrid.runtime.supervisor.supervisor import Deployment, run_processes
 from veilgrid.runtime.supervisor.wiring import Relays
 
 WAYS = ("relays", "namespaces")
@@ -62,8 +63,8 @@ def test_a_link_holds_each_message_for_half_a_round_trip(by: str, holds: list[fl
     asking = {"answerer": "answerer", "count": 20, "length": 1000}
     specs = [spec("answerer", "answerer"), spec("client", "asker", asking)]
     with kept_apart(by, ["answerer", "client"], 0.02) as wiring:
-        found = run_processes(specs, import_paths=[MACHINES], wiring=wiring)
-    assert found[1].outcomes == [20]
+        results = run_processes(specs, import_paths=[MACHINES], wiring=wiring)
+    assert results[1].outcomes == [20]
     if "netem" in wiring.what:
         pytest.skip("the kernel holds the packets here, so the delays cannot be observed")
     assert len(holds) >= 40
@@ -74,9 +75,9 @@ def test_a_link_holds_each_message_for_half_a_round_trip(by: str, holds: list[fl
 def test_much_on_its_way_arrives_whole_and_in_order(by: str) -> None:
     specs = agreeing(3, 8, 3_000_000)
     with kept_apart(by, ["p0", "p1", "p2"], 0.01) as wiring:
-        found = run_processes(specs, import_paths=[MACHINES], wiring=wiring)
-    assert [one.outcomes for one in found] == [one.outcomes for one in run_in_process(specs)]
-    assert all(one.octets_sent > 8 * 2 * 3_000_000 for one in found)
+        results = run_processes(specs, import_paths=[MACHINES], wiring=wiring)
+    assert [item.outcomes for item in results] == [item.outcomes for item in run_in_process(specs)]
+    assert all(item.octets_sent > 8 * 2 * 3_000_000 for item in results)
 
 
 @pytest.mark.parametrize("by", WAYS)
@@ -123,8 +124,8 @@ def test_without_the_rights_one_is_told_what_to_do() -> None:
 def test_a_sealed_day_converges_at_a_distance_and_is_compared_with_the_model(by: str) -> None:
     """Measured times are compared only if VEILGRID_QUIET_MACHINE is set, as in `make nightly`."""
     whole = small(2)
-    kept = tuple(one for one in whole.devices if one.name in ("sun", "oil"))
-    day = replace(whole, devices=kept).day()
+    devices = tuple(item for item in whole.devices if item.name in ("sun", "oil"))
+    day = replace(whole, devices=devices).day()
     with kept_apart(by, ["a", "b"], 0.0):
         pass
     rows = check_model(

@@ -9,7 +9,8 @@ from veilgrid.ledger.pbft.messages import Accusation, Anchored, CaughtUp, Confir
 from veilgrid.ledger.workload import Load, configuration_of
 from veilgrid.machine import NodeId
 from veilgrid.runtime.audit_log import load_signer
-from veilgrid.runtime.supervisor.supervisor import Deployment, ProcessSpec
+from veilgrid.runtime.supervisor.spec import ProcessSpec
+from veilgrid.runtime.supervisor.supervisor import Deployment
 
 OUTCOMES = Confirmed | Anchored | CaughtUp | Accusation | Diverged
 VALIDATORS = [NodeId(f"validator-{index}") for index in range(1, 5)]
@@ -79,6 +80,6 @@ def test_killing_the_primary_and_a_backup_in_turn_loses_nothing() -> None:
     archive = Archive(configuration_of(keys))
     for outcome in results[1].outcomes:
         archive.add(outcome)
-    octets = archive.export()
-    assert octets is not None
-    assert check_export(octets, "export", configuration_of(keys).digest()).problems == ()
+    export = archive.export()
+    assert export is not None
+    assert check_export(export, "export", configuration_of(keys).digest()).problems == ()

@@ -14,7 +14,9 @@ from veilgrid.pki import Authority
 from veilgrid.runtime.audit_log import AuditLog
 from veilgrid.runtime.codec import Codec
 from veilgrid.runtime.simulator import canary_forms
-from veilgrid.runtime.supervisor.supervisor import Deployment, ProcessSpec, run_in_process
+from veilgrid.runtime.supervisor.in_process import run_in_process
+from veilgrid.runtime.supervisor.spec import ProcessSpec
+from veilgrid.runtime.supervisor.supervisor import Deployment
 from veilgrid.runtime.transport import Endpoint, Peer
 from veilgrid.secret import Secret, SystemRandomness
 
@@ -24,8 +26,8 @@ NODES = [NodeId(f"p{index}") for index in range(3)]
 FORMS = [form for reading in READINGS for form in canary_forms(reading)]
 
 
-def found_in(octets: bytes) -> bool:
-    return any(form in octets for form in FORMS)
+def found_in(data: bytes) -> bool:
+    return any(form in data for form in FORMS)
 
 
 class RecordingCodec(Codec):

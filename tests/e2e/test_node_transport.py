@@ -61,9 +61,9 @@ class Proxy:
             far_reader, far_writer = await asyncio.open_connection("127.0.0.1", self._target)
             self._writers.add(far_writer)
             await asyncio.gather(self._pipe(reader, far_writer), self._pipe(far_reader, writer))
-        for one in (writer, far_writer):
-            self._writers.discard(one)
-            one.close()
+        for first in (writer, far_writer):
+            self._writers.discard(first)
+            first.close()
 
     async def _pipe(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         with contextlib.suppress(OSError):
@@ -134,16 +134,16 @@ async def pair(
     folder: Path, limits: LinkLimits | None = None, proxied: Proxy | None = None
 ) -> tuple[Node, Node]:
     """Return two connected nodes; ``a`` dials."""
-    one, other = Node(A, folder, limits=limits), Node(B, folder, limits=limits)
+    first, other = Node(A, folder, limits=limits), Node(B, folder, limits=limits)
     port = other.endpoint.listen()
-    one.endpoint.listen()
-    other.endpoint.update_peers([peer(A, one.endpoint.port)])
+    first.endpoint.listen()
+    other.endpoint.update_peers([peer(A, first.endpoint.port)])
     if proxied is not None:
         proxied._target, port = port, proxied.port
-    one.endpoint.update_peers([peer(B, port)])
-    await one.endpoint.connected(5)
+    first.endpoint.update_peers([peer(B, port)])
+    await first.endpoint.connected(5)
     await other.endpoint.connected(5)
-    return one, other
+    return first, other
 
 
 async def until(condition: Callable[[], bool], timeout_s: float = 10) -> None:
@@ -175,16 +175,16 @@ def real(main: Coroutine[Any, Any, None]) -> None:
 
 def test_messages_arrive_in_order_both_ways_and_are_acknowledged(tmp_path: Path) -> None:
     async def main() -> None:
-        one, other = await pair(tmp_path)
-        async with nodes(one, other):
+        first, other = await pair(tmp_path)
+        async with nodes(first, other):
             for number in range(500):
-                one.endpoint.send(B, Vote(number, 0))
+                first.endpoint.send(B, Vote(number, 0))
                 other.endpoint.send(A, Vote(-number, 0))
-            assert await one.endpoint.drained(5)
+            assert await first.endpoint.drained(5)
             assert await other.endpoint.drained(5)
             assert other.numbers == list(range(500))
-            assert one.numbers == [-number for number in range(500)]
-            assert one.endpoint.metrics.octets_sent >= 500 * 22
+            assert first.numbers == [-number for number in range(500)]
+            assert first.endpoint.metrics.octets_sent >= 500 * 22
 
     real(main())
 
@@ -196,12 +196,12 @@ def test_cut_connections_lose_and_repeat_nothing(tmp_path: Path, seed: int) -> N
     async def main() -> None:
         rng = random.Random(seed)
         async with Proxy(0) as proxy:
-            one, other = await pair(tmp_path, LinkLimits(**FAST), proxy)
-            async with nodes(one, other):
+            first, other = await pair(tmp_path, LinkLimits(**FAST), proxy)
+            async with nodes(first, other):
                 for number in range(600):
-                    one.endpoint.send(B, Vote(number, 0))
-                    one.endpoint.send(B, Ping(0, bytes(rng.randrange(40_000))))
-                    one.endpoint.flush()
+                    first.endpoint.send(B, Vote(number, 0))
+                    first.endpoint.send(B, Ping(0, bytes(rng.randrange(40_000))))
+                    first.endpoint.flush()
                     other.say(A, number)
                     if rng.random() < 0.05:
                         proxy.cut()
@@ -211,8 +211,8 @@ def test_cut_connections_lose_and_repeat_nothing(tmp_path: Path, seed: int) -> N
                 def votes(node: Node) -> list[int]:
                     return [m.round for _, m in node.received if isinstance(m, Vote)]
 
-                await until(lambda: len(votes(one)) >= 600 and len(other.received) >= 1200)
-                assert votes(one) == votes(other) == list(range(600))
+                await until(lambda: len(votes(first)) >= 600 and len(other.received) >= 1200)
+                assert votes(first) == votes(other) == list(range(600))
                 assert len(other.received) == 1200
                 assert proxy.connections > 3
 
@@ -223,20 +223,20 @@ def test_keys_are_rotated_while_messages_flow(tmp_path: Path) -> None:
     """A deployment that must stop for new certificates will not get them."""
 
     async def main() -> None:
-        one, other = await pair(tmp_path, LinkLimits(**FAST))
-        async with nodes(one, other):
+        first, other = await pair(tmp_path, LinkLimits(**FAST))
+        async with nodes(first, other):
             for number in range(400):
-                one.say(B, number)
+                first.say(B, number)
                 other.say(A, number)
                 if number % 100 == 50:
-                    for node, name in ((one, A), (other, B)):
+                    for node, name in ((first, A), (other, B)):
                         node.endpoint.rotate(AUTHORITY.issue(tmp_path, name, "party"))
                 if number % 100 == 99:
-                    await one.endpoint.connected(5)
+                    await first.endpoint.connected(5)
                 await asyncio.sleep(0)
-            await until(lambda: len(one.received) >= 400 and len(other.received) >= 400)
-            assert one.numbers == other.numbers == list(range(400))
-            assert one.endpoint.metrics.connections >= 5
+            await until(lambda: len(first.received) >= 400 and len(other.received) >= 400)
+            assert first.numbers == other.numbers == list(range(400))
+            assert first.endpoint.metrics.connections >= 5
 
     real(main())
 
@@ -244,32 +244,34 @@ def test_keys_are_rotated_while_messages_flow(tmp_path: Path) -> None:
 def test_a_frame_is_kept_until_its_step_is_done_and_given_to_the_next_life(
     tmp_path: Path,
 ) -> None:
-    """What a process had received but not carried out when it died is not lost with it."""
+    """Messages that a process had received but not handled when it died are sent again."""
 
     async def main() -> None:
-        one, other = await pair(tmp_path, LinkLimits(**FAST))
-        async with nodes(one):
-            one.say(B, 0)
-            assert await one.endpoint.drained(5)
+        first, other = await pair(tmp_path, LinkLimits(**FAST))
+        async with nodes(first):
+            first.say(B, 0)
+            assert await first.endpoint.drained(5)
             other.is_acknowledging = False
-            one.say(B, 1)
-            one.say(B, 2)
+            first.say(B, 1)
+            first.say(B, 2)
             await until(lambda: len(other.received) == 3)
             port = other.endpoint.port
             await other.endpoint.close()
-            again = Node(B, tmp_path, limits=LinkLimits(**FAST), peers=[peer(A, one.endpoint.port)])
+            again = Node(
+                B, tmp_path, limits=LinkLimits(**FAST), peers=[peer(A, first.endpoint.port)]
+            )
             again.endpoint.listen(port=port)
             async with nodes(again):
                 await until(lambda: len(again.received) == 2)
                 assert again.numbers == [1, 2]
-                one.say(B, 3)
+                first.say(B, 3)
                 again.say(A, 9)
-                await until(lambda: again.numbers == [1, 2, 3] and one.numbers == [9])
+                await until(lambda: again.numbers == [1, 2, 3] and first.numbers == [9])
 
     real(main())
 
 
-def test_whoever_cannot_prove_who_he_is_is_refused_on_both_sides(tmp_path: Path) -> None:
+def test_a_peer_that_cannot_prove_its_identity_is_rejected_on_both_sides(tmp_path: Path) -> None:
     async def main() -> None:
         foreign = Authority.create()
         good = Node(B, tmp_path, peers=[peer(A, 1), peer(C, 1)])
@@ -294,12 +296,12 @@ def test_whoever_cannot_prove_who_he_is_is_refused_on_both_sides(tmp_path: Path)
 
 def test_a_peer_with_another_signature_key_than_announced_is_refused(tmp_path: Path) -> None:
     async def main() -> None:
-        one = Node(A, tmp_path)
+        first = Node(A, tmp_path)
         other = Node(B, tmp_path, peers=[peer(A, 1)])
         port = other.endpoint.listen()
-        one.endpoint.update_peers([peer(B, port, verify_key=bytes(32))])
-        async with nodes(one, other):
-            assert "another signature key" in str(await refusal(one))
+        first.endpoint.update_peers([peer(B, port, verify_key=bytes(32))])
+        async with nodes(first, other):
+            assert "another signature key" in str(await refusal(first))
 
     real(main())
 
@@ -343,15 +345,15 @@ def test_a_peer_in_another_run_is_refused_and_named_on_both_sides(
     """Otherwise each waits for ever for what the other will never say."""
 
     async def main() -> None:
-        one = Node(A, tmp_path, run=Run("day", b"f"))
+        first = Node(A, tmp_path, run=Run("day", b"f"))
         other = Node(B, tmp_path, run=theirs, peers=[peer(A)])
         other.endpoint.clock = lambda: time.time() - 3600
         port = other.endpoint.listen()
-        one.endpoint.update_peers([peer(B, port)])
-        async with nodes(one, other):
-            told = str(await refusal(one))
-            assert reason in told
-            assert re.search(r"its clock is 36\d\d s behind", told)
+        first.endpoint.update_peers([peer(B, port)])
+        async with nodes(first, other):
+            message = str(await refusal(first))
+            assert reason in message
+            assert re.search(r"its clock is 36\d\d s behind", message)
             assert isinstance(other.endpoint.failures()[A], OtherRun)
             assert other.received == []
 
@@ -362,14 +364,14 @@ def test_whose_clock_differs_is_known(tmp_path: Path) -> None:
     """An hour off, a gate closes at another time: somebody has to say so."""
 
     async def main() -> None:
-        one, other = Node(A, tmp_path), Node(B, tmp_path, peers=[peer(A)])
+        first, other = Node(A, tmp_path), Node(B, tmp_path, peers=[peer(A)])
         other.endpoint.clock = lambda: time.time() + 3600
         port = other.endpoint.listen()
-        one.endpoint.update_peers([peer(B, port)])
-        async with nodes(one, other):
-            await one.endpoint.connected(10)
+        first.endpoint.update_peers([peer(B, port)])
+        async with nodes(first, other):
+            await first.endpoint.connected(10)
             await other.endpoint.connected(10)
-            assert one.endpoint.clocks_ahead_s()[B] == pytest.approx(3600, abs=60)
+            assert first.endpoint.clocks_ahead_s()[B] == pytest.approx(3600, abs=60)
             assert other.endpoint.clocks_ahead_s()[A] == pytest.approx(-3600, abs=60)
 
     real(main())
@@ -379,19 +381,19 @@ def test_a_peer_that_is_not_there_is_named(tmp_path: Path) -> None:
     async def main() -> None:
         with socket.socket() as unused:
             unused.bind(("127.0.0.1", 0))
-            one = Node(A, tmp_path, peers=[peer(B, unused.getsockname()[1])])
-            async with nodes(one):
+            first = Node(A, tmp_path, peers=[peer(B, unused.getsockname()[1])])
+            async with nodes(first):
                 with pytest.raises(Unreachable, match="no connection to b"):
-                    await one.endpoint.connected(0.2)
+                    await first.endpoint.connected(0.2)
 
     real(main())
 
 
 def test_a_port_that_is_taken_is_an_error_of_the_set_up(tmp_path: Path) -> None:
     async def main() -> None:
-        one, other = Node(A, tmp_path), Node(B, tmp_path)
-        async with nodes(one, other):
-            port = one.endpoint.listen()
+        first, other = Node(A, tmp_path), Node(B, tmp_path)
+        async with nodes(first, other):
+            port = first.endpoint.listen()
             with pytest.raises(SetupError, match="choose a free port"):
                 other.endpoint.listen(port=port)
 
@@ -434,9 +436,9 @@ def test_a_peer_that_breaks_the_rules_is_cut_and_the_machine_hears_nothing(
     async def main() -> None:
         node = Node(B, tmp_path, peers=[peer(A)])
         port = node.endpoint.listen()
-        liar = AUTHORITY.issue(tmp_path, A, "party")
+        impostor = AUTHORITY.issue(tmp_path, A, "party")
         async with nodes(node):
-            reader, writer = await raw(liar, port)
+            reader, writer = await raw(impostor, port)
             writer.write(octets)
             with contextlib.suppress(ConnectionError):
                 while await reader.read(1000):
@@ -472,15 +474,15 @@ def test_a_frame_that_is_sent_twice_is_delivered_once(tmp_path: Path) -> None:
 
 def test_a_frame_above_the_limit_is_neither_sent_nor_accepted(tmp_path: Path) -> None:
     async def main() -> None:
-        one = Node(A, tmp_path)
+        first = Node(A, tmp_path)
         other = Node(B, tmp_path, limits=LinkLimits(frame_length_max=1000), peers=[peer(A)])
-        one.endpoint.update_peers([peer(B, other.endpoint.listen())])
-        async with nodes(one, other):
-            await one.endpoint.connected(5)
+        first.endpoint.update_peers([peer(B, other.endpoint.listen())])
+        async with nodes(first, other):
+            await first.endpoint.connected(5)
             with pytest.raises(FrameTooLarge, match="split it"):
                 other.endpoint.send(A, Ping(1, bytes(1000)))
-            one.endpoint.send(B, Ping(1, bytes(100_000)))
-            one.endpoint.flush()
+            first.endpoint.send(B, Ping(1, bytes(100_000)))
+            first.endpoint.flush()
             await until(lambda: other.endpoint.metrics.too_large > 0)
             assert other.received == []
 
@@ -518,18 +520,18 @@ def test_a_peer_that_does_not_read_fills_only_its_own_queue(tmp_path: Path) -> N
     async def main() -> None:
         async with Proxy(0) as proxy:
             limits = LinkLimits(queue_octets_max=2_000_000, **FAST)
-            one, other = await pair(tmp_path, limits, proxy)
-            third = Node(C, tmp_path, peers=[peer(A, one.endpoint.port)])
-            one.endpoint.update_peers([peer(B, proxy.port), peer(C)])
-            async with nodes(one, other, third):
+            first, other = await pair(tmp_path, limits, proxy)
+            third = Node(C, tmp_path, peers=[peer(A, first.endpoint.port)])
+            first.endpoint.update_peers([peer(B, proxy.port), peer(C)])
+            async with nodes(first, other, third):
                 await third.endpoint.connected(5)
                 proxy.stall()
                 for number in range(400):
-                    one.endpoint.send(B, Ping(number, bytes(50_000)))
-                    one.say(C, number)
+                    first.endpoint.send(B, Ping(number, bytes(50_000)))
+                    first.say(C, number)
                     await asyncio.sleep(0)
                 await until(lambda: len(third.received) == 400)
-                dropped = one.endpoint.metrics.messages_dropped
+                dropped = first.endpoint.metrics.messages_dropped
                 assert dropped >= 300
                 proxy.go_on()
                 await until(lambda: len(other.received) == 400 - dropped)
@@ -543,12 +545,12 @@ def test_a_silent_connection_is_cut_and_made_anew(tmp_path: Path) -> None:
     async def main() -> None:
         async with Proxy(0) as proxy:
             limits = LinkLimits(heartbeat_s=0.05, silence_max_s=0.25, **FAST)
-            one, other = await pair(tmp_path, limits, proxy)
-            async with nodes(one, other):
+            first, other = await pair(tmp_path, limits, proxy)
+            async with nodes(first, other):
                 await asyncio.sleep(0.5)
                 assert proxy.connections == 1, "heartbeats keep an idle link alive"
                 proxy.stall()
-                one.say(B, 1)
+                first.say(B, 1)
                 await until(lambda: proxy.connections >= 2)
                 proxy.go_on()
                 await until(lambda: other.numbers == [1])
@@ -558,15 +560,15 @@ def test_a_silent_connection_is_cut_and_made_anew(tmp_path: Path) -> None:
 
 def test_a_fast_peer_is_slowed_down_and_loses_nothing(tmp_path: Path) -> None:
     async def main() -> None:
-        one = Node(A, tmp_path)
+        first = Node(A, tmp_path)
         other = Node(B, tmp_path, limits=LinkLimits(receive_frames_per_s=2000.0), peers=[peer(A)])
-        one.endpoint.update_peers([peer(B, other.endpoint.listen())])
-        async with nodes(one, other):
-            await one.endpoint.connected(5)
+        first.endpoint.update_peers([peer(B, other.endpoint.listen())])
+        async with nodes(first, other):
+            await first.endpoint.connected(5)
             began = other.endpoint.now()
             for number in range(5000):
-                one.endpoint.send(B, Vote(number, 0))
-            one.endpoint.flush()
+                first.endpoint.send(B, Vote(number, 0))
+            first.endpoint.flush()
             await until(lambda: len(other.received) == 5000)
             assert other.endpoint.now() - began > 0.3
             assert other.endpoint.metrics.throttled > 0
@@ -588,8 +590,8 @@ def test_a_flood_of_connections_is_closed_before_the_handshake_and_then_forgiven
             await until(lambda: node.endpoint.metrics.refused >= 80)
             late.endpoint.update_peers([peer(B, port)])
             await late.endpoint.connected(10)
-            for one in sockets:
-                one.close()
+            for first in sockets:
+                first.close()
 
     real(main())
 
@@ -622,12 +624,12 @@ def test_guests_are_admitted_by_role_up_to_a_number(tmp_path: Path) -> None:
 
 def test_a_peer_that_leaves_the_directory_is_cut_off(tmp_path: Path) -> None:
     async def main() -> None:
-        one, other = await pair(tmp_path, LinkLimits(**FAST))
-        async with nodes(one, other):
+        first, other = await pair(tmp_path, LinkLimits(**FAST))
+        async with nodes(first, other):
             other.endpoint.update_peers([])
-            await until(lambda: one.endpoint.missing() == [B])
-            one.say(B, 1)
-            await refusal(one)
+            await until(lambda: first.endpoint.missing() == [B])
+            first.say(B, 1)
+            await refusal(first)
             assert other.received == []
 
     real(main())

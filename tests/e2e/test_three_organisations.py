@@ -52,8 +52,8 @@ class Organisations:
         for name in NAMES:
             (self.folder / name).mkdir()
         small_scenario().write(_made(self.folder / dso / "small"))
-        asked = ("--role", "party", "--bus", "a", "--host", self.network.host(coop))
-        self.call(coop, "join", coop, *asked)
+        join_options = ("--role", "party", "--bus", "a", "--host", self.network.host(coop))
+        self.call(coop, "join", coop, *join_options)
         self.call(third, "join", third, "--role", "party", "--host", self.network.host(third))
         for name in (coop, third):  # Sent by mail.
             shutil.copy(self.home(name) / f"{name}.request", self.folder / dso)
@@ -97,16 +97,16 @@ class Organisations:
 
     def kill(self, name: NodeId, node: str) -> None:
         """End one process as a power cut would; its host starts it again."""
-        wanted = f"nodes/{node}.toml".encode()
+        settings_path = f"nodes/{node}.toml".encode()
         for child in _children(self.running[name].pid):
-            if wanted in Path(f"/proc/{child}/cmdline").read_bytes():
+            if settings_path in Path(f"/proc/{child}/cmdline").read_bytes():
                 os.kill(child, signal.SIGKILL)
                 return
         raise AssertionError(f"{node} does not run on {name}")
 
     def plans(self, name: NodeId, node: str) -> list[dict[str, object]]:
-        found = sorted((self.home(name) / "plans").glob(f"*/{node}.json"))
-        return [json.loads(path.read_text()) for path in found]
+        results = sorted((self.home(name) / "plans").glob(f"*/{node}.json"))
+        return [json.loads(path.read_text()) for path in results]
 
     def end(self) -> None:
         for process in self.running.values():
@@ -131,24 +131,24 @@ def organisations(tmp_path: Path) -> Iterator[Organisations]:
     try:
         network = Namespaces(NAMES, 0.0005)
         with network:
-            made = Organisations(tmp_path, network)
+            hosts = Organisations(tmp_path, network)
             try:
-                yield made
+                yield hosts
             finally:
-                made.end()
+                hosts.end()
     except SetupError as error:
         pytest.skip(f"no networks of their own for three hosts: {error}")
 
 
 def costs(crowd: Organisations, days: int) -> list[float]:
     """Return what each day costs all sites, after every organisation has agreed on it."""
-    own = [crowd.plans(NAMES[0], "site-1"), crowd.plans(NAMES[1], "coop-site")]
-    assert [len(plans) for plans in own] == [days, days]
-    for plans in own:
+    site_plans = [crowd.plans(NAMES[0], "site-1"), crowd.plans(NAMES[1], "coop-site")]
+    assert [len(plans) for plans in site_plans] == [days, days]
+    for plans in site_plans:
         assert {plan["status"] for plan in plans} == {"converged"}
     return [
         sum(site["cost"] for plan in day for site in plan["sites"])  # type: ignore[attr-defined]
-        for day in zip(*own, strict=True)
+        for day in zip(*site_plans, strict=True)
     ]
 
 
@@ -162,8 +162,8 @@ def test_a_day_is_agreed_on_by_three_organisations_though_a_party_is_killed(
     third = NAMES[2]
     crowd.wait(lambda: "the day begins" in crowd.log(third))
     crowd.kill(third, "third-party")
-    crowd.wait(lambda: all(one.poll() is not None for one in crowd.running.values()))
-    assert {one.returncode for one in crowd.running.values()} == {0}, crowd.log(third)
+    crowd.wait(lambda: all(process.poll() is not None for process in crowd.running.values()))
+    assert {process.returncode for process in crowd.running.values()} == {0}, crowd.log(third)
     assert "was ended by signal 9; it is started again" in crowd.log(third)
     assert costs(crowd, 1)[0] > 0
 
@@ -199,7 +199,7 @@ def test_days_end_as_undisturbed_or_name_who_is_missing(organisations: Organisat
     crowd.set_up("--validators", "4")
     for name in NAMES:
         crowd.start(name, DAYS)
-    assert {one.wait(TOTAL_S) for one in crowd.running.values()} == {0}
+    assert {process.wait(TOTAL_S) for process in crowd.running.values()} == {0}
     undisturbed = costs(crowd, DAYS)
     for name in NAMES:
         (crowd.folder / f"{name}.log").unlink()
@@ -217,9 +217,9 @@ def test_days_end_as_undisturbed_or_name_who_is_missing(organisations: Organisat
         crowd.kill(dso, "site-1")
         crowd.kill(dso, "validator-1")
         crowd.wait(lambda: crowd.log(third).count(begun) == 2)
-        told, cut_at = crowd.missed(dso, "coop-party"), time.monotonic()
+        reports_before, cut_at = crowd.missed(dso, "coop-party"), time.monotonic()
         crowd.network.cut(coop)
-        crowd.wait(lambda: crowd.missed(dso, "coop-party") > told)
+        crowd.wait(lambda: crowd.missed(dso, "coop-party") > reports_before)
         named_s = time.monotonic() - cut_at
         print(f"\na lost host is named after {named_s:.1f} s")
         crowd.network.cut()
@@ -227,12 +227,12 @@ def test_days_end_as_undisturbed_or_name_who_is_missing(organisations: Organisat
         fill(True)
         crowd.wait(lambda: "No space left" in crowd.log(third))
         fill(False)
-        ended = [one.wait for one in crowd.running.values()]
-        crowd.wait(lambda: all(one.poll() is not None for one in crowd.running.values()))
+        ended = [process.wait for process in crowd.running.values()]
+        crowd.wait(lambda: all(process.poll() is not None for process in crowd.running.values()))
     assert {wait() for wait in ended} == {0}
-    found = costs(crowd, DAYS)
-    print(f"costs of {DAYS} days: {found}, undisturbed {undisturbed}")
-    assert found == pytest.approx(undisturbed, rel=1e-3)
+    results = costs(crowd, DAYS)
+    print(f"costs of {DAYS} days: {results}, undisturbed {undisturbed}")
+    assert results == pytest.approx(undisturbed, rel=1e-3)
     days = sorted((crowd.home(dso) / "plans").iterdir())
     exports = [day / f"validator-{number}.ledger.json" for day in days for number in (1, 4)]
     for path in exports:

@@ -40,40 +40,49 @@ def block(text: bytes = b"true") -> Received:
 
 
 def vote(name: str, text: bytes = b"true") -> Received:
-    sent = [one.message for one in validator(name).handle(block(text)) if isinstance(one, Send)]
-    return Received(NodeId(name), next(one for one in sent if isinstance(one, Checkpoint)))
+    sent = [
+        effect.message for effect in validator(name).handle(block(text)) if isinstance(effect, Send)
+    ]
+    return Received(NodeId(name), next(effect for effect in sent if isinstance(effect, Checkpoint)))
 
 
 def test_a_peer_cannot_order_anything() -> None:
-    one = validator("a")
-    assert one.handle(Received(NodeId("b"), block().message)) == []
-    assert one.service.records == []
+    executor = validator("a")
+    assert executor.handle(Received(NodeId("b"), block().message)) == []
+    assert executor.service.records == []
 
 
 def test_votes_that_differ_or_are_forged_certify_nothing() -> None:
-    one = validator("a")
+    executor = validator("a")
     forged = Received(NodeId("b"), msgspec.structs.replace(vote("b").message, replica="d"))
     for event in (block(), vote("b", b"false"), vote("c"), forged):
-        one.handle(event)
-    assert one.lineage is None
-    one.handle(vote("d"))
-    assert check_export(exported(GENESIS, one.lineage, one.service.records), "").problems == ()
+        executor.handle(event)
+    assert executor.lineage is None
+    executor.handle(vote("d"))
+    assert (
+        check_export(exported(GENESIS, executor.lineage, executor.service.records), "").problems
+        == ()
+    )
 
 
 def test_a_certificate_waits_for_the_records_that_it_is_about() -> None:
-    one = validator("a")
+    executor = validator("a")
     for name in "bcd":
-        one.handle(vote(name))
-    assert one.lineage is None
-    one.handle(block())
-    assert one.lineage.stable.summary.record_count == 2
+        executor.handle(vote(name))
+    assert executor.lineage is None
+    executor.handle(block())
+    assert executor.lineage.stable.summary.record_count == 2
 
 
 def test_after_a_restart_nothing_is_executed_twice_and_clients_hear_the_same() -> None:
-    one = validator("a")
-    effects = [effect for event in (block(), vote("b"), vote("c")) for effect in one.handle(event)]
+    executor = validator("a")
+    effects = [
+        effect for event in (block(), vote("b"), vote("c")) for effect in executor.handle(event)
+    ]
     again = validator("a", [effect.record for effect in effects if isinstance(effect, Persist)])
     assert again.handle(block()) == []
-    assert (again.service.records, again.lineage) == (one.service.records, one.lineage)
-    asked = Received(NodeId("client"), block().message.batch.requests[0])
-    assert again.handle(asked) == [e for e in effects if isinstance(e, Send) and e.to == "client"]
+    assert (again.service.records, again.lineage) == (executor.service.records, executor.lineage)
+    repeated = Received(NodeId("client"), block().message.batch.requests[0])
+    assert again.handle(repeated) == [
+        e for e in effects if isinstance(e, Send) and e.to == "client"
+    ]

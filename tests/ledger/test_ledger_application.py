@@ -205,7 +205,7 @@ def test_a_day_that_makes_no_sense_is_not_opened(operation: OpenDay) -> None:
 
 
 def test_tasks_wait_for_the_beacon() -> None:
-    """Who knows his task before the draw is fixed could look for a friendly worker."""
+    """A site that knew the assignment before it is fixed could look for a colluding worker."""
     ledger = Ledger().opened()
     ledger.do("operator", CloseBids(DAY))
     assert "beacon" in refusal(ledger, "s0", Announce(DAY, 1, digest("p")))
@@ -345,13 +345,13 @@ def test_when_nobody_is_left_the_ledger_says_so() -> None:
 def test_when_all_were_late_one_of_them_is_drawn_again() -> None:
     """Otherwise a busy hour would exclude a site for its workers' delay."""
     ledger = Ledger().with_beacon().announced()
-    drawn: list[str] = []
+    assigned: list[str] = []
     for _ in range(2 * len(WORKERS)):
         task = ledger.day.tasks["s0"]
-        drawn += task.workers
+        assigned += task.workers
         ledger.all_vote(Late(DAY, 1, "s0", task.workers[0], task.attempt))
-    assert set(drawn[: len(WORKERS)]) == set(WORKERS)
-    assert drawn[len(WORKERS)] in set(WORKERS) - {drawn[len(WORKERS) - 1]}
+    assert set(assigned[: len(WORKERS)]) == set(WORKERS)
+    assert assigned[len(WORKERS)] in set(WORKERS) - {assigned[len(WORKERS) - 1]}
 
 
 def test_workers_that_are_late_for_ever_leave_the_site_without_one() -> None:
@@ -371,15 +371,15 @@ def test_a_late_worker_is_drawn_again_when_the_other_was_wrong() -> None:
         task = ledger.day.tasks["s0"]
         late += task.workers
         ledger.all_vote(Late(DAY, 1, "s0", task.workers[0], task.attempt))
-    (liar,) = ledger.day.tasks["s0"].workers
-    ledger.do(liar, Solve(DAY, 1, "s0", digest("s0 1"), digest("x")))
-    result = ledger.all_vote(Verdict(DAY, 1, "s0", liar, digest("x"), False))
+    (culprit,) = ledger.day.tasks["s0"].workers
+    ledger.do(culprit, Solve(DAY, 1, "s0", digest("s0 1"), digest("x")))
+    result = ledger.all_vote(Verdict(DAY, 1, "s0", culprit, digest("x"), False))
     assert len(result.workers) == 1
     assert set(result.workers) <= set(late)
 
 
 def test_ballots_on_a_withdrawn_solution_do_not_count_for_the_next_one() -> None:
-    """Else two honest votes for a withheld solution and a liar's would accept any other one."""
+    """Otherwise honest votes on a withheld solution and a Byzantine one would accept another."""
     ledger = Ledger().with_beacon().announced()
     (worker,) = ledger.day.tasks["s0"].workers
     ledger.do(worker, Solve(DAY, 1, "s0", digest("s0 1"), digest("x")))
@@ -406,7 +406,7 @@ def test_ballots_on_a_proposal_that_is_repeated_stand() -> None:
 
 
 def test_a_ballot_on_an_earlier_draw_is_refused() -> None:
-    """Else a ballot that was under way shortens the patience with whoever is drawn again."""
+    """Otherwise a ballot in flight would shorten the timeout of the next worker."""
     ledger = Ledger().with_beacon().announced()
     task = ledger.day.tasks["s0"]
     assert refusal(ledger, VALIDATORS[0], Late(DAY, 1, "s0", task.workers[0], task.attempt + 1))
@@ -448,21 +448,23 @@ def test_a_settlement_that_does_not_add_up_is_refused(payments: Any) -> None:
 
 def accusation(culprit: str, signer: str, *, same: bool = False) -> Accusation:
     digests = (bytes(32), bytes(32) if same else b"\x01" * 32)
-    one, other = (NOTARY.sign(SIGNERS[signer], "prepare", 4, 7, digest) for digest in digests)
-    return Accusation(culprit, "prepare", 4, 7, digests, (one, other))
+    first, other = (NOTARY.sign(SIGNERS[signer], "prepare", 4, 7, digest) for digest in digests)
+    return Accusation(culprit, "prepare", 4, 7, digests, (first, other))
 
 
 def test_a_validator_is_convicted_by_its_own_signatures_only() -> None:
-    """Whoever could convict others could silence them."""
+    """A false conviction would silence an honest validator."""
     ledger = Ledger().with_beacon().announced()
-    liar = VALIDATORS[1]
-    assert refusal(ledger, "s0", Equivocation(accusation(liar, VALIDATORS[0])))
-    assert refusal(ledger, "s0", Equivocation(accusation(liar, liar, same=True)))
-    assert ledger.do("s0", Equivocation(accusation(liar, liar))) == Settled("evidence", liar, True)
+    culprit = VALIDATORS[1]
+    assert refusal(ledger, "s0", Equivocation(accusation(culprit, VALIDATORS[0])))
+    assert refusal(ledger, "s0", Equivocation(accusation(culprit, culprit, same=True)))
+    assert ledger.do("s0", Equivocation(accusation(culprit, culprit))) == Settled(
+        "evidence", culprit, True
+    )
     (worker,) = ledger.day.tasks["s0"].workers
-    assert refusal(ledger, liar, Late(DAY, 1, "s0", worker))
+    assert refusal(ledger, culprit, Late(DAY, 1, "s0", worker))
     assert (
-        ledger.all_vote(Late(DAY, 1, "s0", worker), [v for v in VALIDATORS if v != liar]).what
+        ledger.all_vote(Late(DAY, 1, "s0", worker), [v for v in VALIDATORS if v != culprit]).what
         == "late"
     )
 
@@ -517,8 +519,8 @@ def test_any_order_of_operations_by_anybody_keeps_the_invariants(seed: int) -> N
 ATTESTED = DayApplication(Roles("operator", VALIDATORS, WORKERS, True), NOTARY, KEYS)
 
 
-def admit(who: str, *, is_accepted: bool = True, reason: str = "") -> Admit:
-    return Admit(DAY, who, digest("evidence of " + who), is_accepted, reason)
+def admit(participant: str, *, is_accepted: bool = True, reason: str = "") -> Admit:
+    return Admit(DAY, participant, digest("evidence of " + participant), is_accepted, reason)
 
 
 class AttestedLedger(Ledger):
@@ -527,9 +529,9 @@ class AttestedLedger(Ledger):
     def __init__(self, without: tuple[str, ...] = ()) -> None:
         super().__init__(application=ATTESTED)
         assert self.do("operator", OpenDay(DAY, SITES, 1)) == Done()
-        for who in (*SITES, *WORKERS):
-            if who not in without:
-                assert self.all_vote(admit(who)) == Settled("admission", who, True)
+        for participant in (*SITES, *WORKERS):
+            if participant not in without:
+                assert self.all_vote(admit(participant)) == Settled("admission", participant, True)
 
     def bidding_done(self) -> "AttestedLedger":
         for site in self.day.present:
@@ -557,7 +559,7 @@ def test_a_site_bids_only_with_evidence_that_a_quorum_accepts() -> None:
 
 
 def test_refused_evidence_excludes_a_site_with_its_reason() -> None:
-    """Who is kept out, and why, stands on the ledger."""
+    """The ledger records each rejected participant and the reason."""
     ledger = AttestedLedger(without=("s1",))
     refusal = admit("s1", is_accepted=False, reason="bound to another nonce")
     assert ledger.all_vote(refusal) == Settled("admission", "s1", False)
@@ -570,7 +572,7 @@ def test_refused_evidence_excludes_a_site_with_its_reason() -> None:
 
 
 def test_evidence_that_is_revoked_excludes_a_site_in_the_middle_of_a_day() -> None:
-    """What was computed with it is computed again without it."""
+    """Results that included the site are computed again without it."""
     ledger = AttestedLedger().bidding_done()
     assert isinstance(ledger.announced(), Ledger)
     revoked = admit("s2", is_accepted=False, reason="measurement is revoked")
@@ -596,13 +598,13 @@ def test_a_validator_whose_evidence_a_quorum_refuses_votes_no_more() -> None:
         assert ledger.do(validator, refusal) == Counted(count, 3)
     assert ledger.do(VALIDATORS[3], admit(VALIDATORS[0])) == Counted(1, 3)
     assert ledger.do(VALIDATORS[2], refusal) == Settled("admission", VALIDATORS[3], False)
-    said = ledger.do(VALIDATORS[3], admit(VALIDATORS[1]))
-    assert said == Refused("not a validator of an open day")
+    result = ledger.do(VALIDATORS[3], admit(VALIDATORS[1]))
+    assert result == Refused("not a validator of an open day")
     assert ledger.state.convicted == {VALIDATORS[3]: "evidence refused"}
 
 
 def test_a_validator_that_has_refused_does_not_accept_on_the_same_day() -> None:
-    """Else somebody could be let in by waiting until what was wrong looks right."""
+    """Otherwise a participant could be admitted by waiting until its evidence passes."""
     ledger = AttestedLedger(without=("s0",))
     ledger.do(VALIDATORS[0], admit("s0", is_accepted=False, reason="debug mode"))
     assert ledger.do(VALIDATORS[0], admit("s0")) == Refused("said before")

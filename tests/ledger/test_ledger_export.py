@@ -55,8 +55,8 @@ def archive() -> Archive:
     return collected(world)
 
 
-def verify(folder: Path, octets: bytes, *arguments: str, **files: bytes) -> tuple[int, Any]:
-    (folder / "export.json").write_bytes(octets)
+def verify(folder: Path, export: bytes, *arguments: str, **files: bytes) -> tuple[int, Any]:
+    (folder / "export.json").write_bytes(export)
     for name, content in files.items():
         (folder / f"{name}.json").write_bytes(content)
         arguments = (*arguments, "--proof", str(folder / f"{name}.json"))
@@ -69,20 +69,20 @@ def verify(folder: Path, octets: bytes, *arguments: str, **files: bytes) -> tupl
 
 
 def test_an_export_is_accepted_with_its_proofs(archive: Archive, tmp_path: Path) -> None:
-    octets = archive.export()
-    assert octets is not None
+    export = archive.export()
+    assert export is not None
     records = archive.records
-    code, found = verify(
+    code, report = verify(
         tmp_path,
-        octets,
+        export,
         "--ledger",
         GENESIS.digest().hex(),
         inside=inclusion_proof(records, 3),
         grown=consistency_proof(records, 2),
     )
-    assert (code, found["accepted"], found["records"]) == (0, True, 6)
-    assert found["is_ledger_expected"]
-    assert len(found["signers"]) == 3
+    assert (code, report["accepted"], report["records"]) == (0, True, 6)
+    assert report["is_ledger_expected"]
+    assert len(report["signers"]) == 3
     operations = [msgspec.msgpack.decode(r, type=Record).operation for r in records]
     assert operations == [b"one", b"two", b"three", b"four", b"five", CHECKPOINT_OPERATION]
 
@@ -91,8 +91,8 @@ def test_a_bare_export_still_anchors_proofs(archive: Archive, tmp_path: Path) ->
     """An outsider may be shown one record without all the others."""
     assert archive.lineage is not None
     bare = exported(GENESIS, archive.lineage, None)
-    code, found = verify(tmp_path, bare, inside=inclusion_proof(archive.records, 0))
-    assert (code, found["accepted"]) == (0, True)
+    code, report = verify(tmp_path, bare, inside=inclusion_proof(archive.records, 0))
+    assert (code, report["accepted"]) == (0, True)
 
 
 def changed(archive: Archive, **fields: Any) -> bytes:
@@ -110,20 +110,20 @@ def test_changed_records_are_not_accepted(archive: Archive, tmp_path: Path) -> N
         [*records, last],
         [records[1], records[0], *records[2:]],
     ):
-        code, found = verify(tmp_path, changed(archive, records=other))
-        assert (code, found["accepted"]) == (1, False)
-        assert found["problems"]
+        code, report = verify(tmp_path, changed(archive, records=other))
+        assert (code, report["accepted"]) == (1, False)
+        assert report["problems"]
 
 
 def test_another_ledger_or_too_few_signatures_are_not_accepted(
     archive: Archive, tmp_path: Path
 ) -> None:
-    octets, lineage = archive.export(), archive.lineage
-    assert octets is not None
+    export, lineage = archive.export(), archive.lineage
+    assert export is not None
     assert lineage is not None
-    code, found = verify(tmp_path, octets, "--ledger", "00" * 32)
+    code, report = verify(tmp_path, export, "--ledger", "00" * 32)
     assert code == 1
-    assert "another ledger" in found["problems"][0]
+    assert "another ledger" in report["problems"][0]
     few = msgspec.structs.replace(lineage.stable, vouches=lineage.stable.vouches[:2])
     swapped = msgspec.structs.replace(GENESIS, replicas=GENESIS.replicas[::-1])
     forged = msgspec.structs.replace(
@@ -136,12 +136,12 @@ def test_another_ledger_or_too_few_signatures_are_not_accepted(
 
 
 def test_a_proof_of_something_else_is_not_accepted(archive: Archive, tmp_path: Path) -> None:
-    octets = archive.export() or b""
+    export = archive.export() or b""
     other = [*archive.records[:-1], b"other"]
     for proof in (inclusion_proof(other, 5), consistency_proof(other, 3), _moved(archive)):
-        code, found = verify(tmp_path, octets, wrong=proof)
+        code, report = verify(tmp_path, export, wrong=proof)
         assert code == 1
-        assert found["proofs"][0]["problems"]
+        assert report["proofs"][0]["problems"]
 
 
 def _moved(archive: Archive) -> bytes:
@@ -179,11 +179,11 @@ def test_the_command_speaks_to_people(archive: Archive, tmp_path: Path) -> None:
 def test_verify_writes_proofs_that_hold_without_the_records(
     archive: Archive, tmp_path: Path, option: str
 ) -> None:
-    out, octets = tmp_path / "made.proof", archive.export() or b""
-    assert verify(tmp_path, octets, option, "3", "--out", str(out))[0] == 0
-    code, found = verify(tmp_path, changed(archive, records=None), made=out.read_bytes())
-    assert (code, found["proofs"][0]["problems"]) == (0, [])
+    out, export = tmp_path / "made.proof", archive.export() or b""
+    assert verify(tmp_path, export, option, "3", "--out", str(out))[0] == 0
+    code, report = verify(tmp_path, changed(archive, records=None), made=out.read_bytes())
+    assert (code, report["proofs"][0]["problems"]) == (0, [])
     with pytest.raises(InputError, match="exists already"):
-        verify(tmp_path, octets, option, "3", "--out", str(out))
+        verify(tmp_path, export, option, "3", "--out", str(out))
     with pytest.raises(InputError, match="holds 6 records"):
-        verify(tmp_path, octets, option, "7", "--out", str(out))
+        verify(tmp_path, export, option, "7", "--out", str(out))

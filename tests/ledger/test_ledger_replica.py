@@ -138,14 +138,14 @@ def test_requests_beyond_the_bounds_are_ignored() -> None:
 
 def test_two_faces_of_a_primary_convict_it() -> None:
     """Told different things, two backups have the proof between them."""
-    one, other = proposal(request(1)), proposal(request(1, CLIENTS[1]))
+    first, other = proposal(request(1)), proposal(request(1, CLIENTS[1]))
     r1, r2 = honest(R1), honest(R2)
-    give(r1, one)
+    give(r1, first)
     (vote, *_) = sent(give(r2, other), Prepare)
-    found = accusations(give(r1, vote, sender=R2))
-    assert [accusation.culprit for accusation in found] == [R0]
-    place = (found[0].view, found[0].sequence)
-    for digest, signature in zip(found[0].digests, found[0].signatures, strict=True):
+    accused = accusations(give(r1, vote, sender=R2))
+    assert [accusation.culprit for accusation in accused] == [R0]
+    place = (accused[0].view, accused[0].sequence)
+    for digest, signature in zip(accused[0].digests, accused[0].signatures, strict=True):
         key = SIGNERS[R0].verify_key
         assert NOTARY.check(key, "pre-prepare", signature, *place, digest)
     assert accusations(give(r1, vote, sender=R2)) == [], "once"
@@ -163,7 +163,7 @@ def test_contradicting_votes_convict_their_signer(kind: type) -> None:
 
 
 def test_a_replayed_request_is_answered_from_the_table() -> None:
-    """Whoever repeats a request must get the old result, not a second execution."""
+    """A repeated request must get the old result, not a second execution."""
     world = World(ledger_builds(3), 1, CALM, messages=MESSAGES)
     assert world.run(5_000, lambda w: answered(w, 3))
     replica: Any = world.machine(R0)
@@ -246,7 +246,7 @@ def change(*shown: Prepared, stable: Any = None, view: int = 1) -> ViewChange:
     return signed(R3, ViewChange(view, stable, shown, R3, b""))
 
 
-def test_what_a_view_change_shows_must_be_genuine() -> None:
+def test_the_certificates_of_a_view_change_must_be_genuine() -> None:
     """A forged certificate would let a new view drop what was confirmed; each rule broken once."""
     rules = honest(R1).rules
     edit = msgspec.structs.replace
@@ -306,7 +306,7 @@ def test_a_replica_that_restarts_stands_where_it_stood() -> None:
     records = world.records(R2)
     encoded = [msgspec.msgpack.encode(record) for record in records]
     decoder = msgspec.msgpack.Decoder(RECORDS)
-    new = honest(R2, [decoder.decode(octets) for octets in encoded])
+    new = honest(R2, [decoder.decode(data) for data in encoded])
     assert new.service.summary(new.service.moment()) == old.service.summary(old.service.moment())
     assert new.service.records == old.service.records
     assert new.window.low == old.window.low > 0

@@ -41,8 +41,8 @@ def timers(effects: list[Effect]) -> list[int]:
 
 def left(effects: list[Effect]) -> set[int]:
     """Views for which it asks."""
-    found = [e.message for e in effects if isinstance(e, Send)]
-    return {m.view for m in found if isinstance(m, ViewChange)}
+    messages = [e.message for e in effects if isinstance(e, Send)]
+    return {m.view for m in messages if isinstance(m, ViewChange)}
 
 
 def executed(replica: Replica, sequence: int, *requests: Request) -> list[Effect]:
@@ -61,7 +61,7 @@ def executed(replica: Replica, sequence: int, *requests: Request) -> list[Effect
 
 
 def test_a_request_that_waits_starts_the_timer_once() -> None:
-    """Else a primary that sends something now and then would never be late."""
+    """Otherwise a primary that sends something now and then would never be late."""
     replica = honest(R1)
     assert timers(replica.handle(TimerFired(START))) == []
     assert timers(give(replica, request(1))) == [BASE]
@@ -70,7 +70,7 @@ def test_a_request_that_waits_starts_the_timer_once() -> None:
     assert left(replica.handle(TimerFired("view"))) == {1}
 
 
-def test_what_cannot_be_executed_yet_starts_nothing() -> None:
+def test_a_request_that_cannot_be_executed_yet_starts_no_timer() -> None:
     """A client that leaves a gap must not bring a primary down."""
     replica = honest(R1)
     assert timers(give(replica, request(2))) == []
@@ -87,7 +87,7 @@ def test_serving_others_does_not_restart_the_timer() -> None:
     assert left(replica.handle(TimerFired("view"))) == {1}
 
 
-def test_who_came_before_does_not_take_the_timer_over() -> None:
+def test_an_earlier_request_does_not_take_over_the_timer() -> None:
     """A client that sends ahead of its turn could else starve another one, with the primary."""
     replica = honest(R1)
     give(replica, request(2, C1), request(3, C1))
@@ -120,14 +120,14 @@ def test_nobody_runs_ahead_alone() -> None:
     effects = replica.handle(TimerFired("view"))
     assert (left(effects), timers(effects)) == ({1}, [])
     assert left(replica.handle(TimerFired("view"))) == set()
-    one = signed(R2, ViewChange(1, None, (), R2, b""))
-    assert timers(give(replica, one, sender=R2)) == []
+    first = signed(R2, ViewChange(1, None, (), R2, b""))
+    assert timers(give(replica, first, sender=R2)) == []
 
 
 def _leaving(count: int) -> tuple[Replica, list[int]]:
     """Let views fail whose primary is silent; return the times that were given."""
     replica = honest(R3)
-    given = timers(give(replica, request(1)))
+    started_timers = timers(give(replica, request(1)))
     for view in range(1, count + 1):
         effects = replica.handle(TimerFired("view"))
         assert left(effects) == {view}
@@ -136,14 +136,14 @@ def _leaving(count: int) -> tuple[Replica, list[int]]:
             effects += give(replica, change, sender=node)
         if replica.primary == R3:  # It opens this view itself; then it is its own turn to serve.
             break
-        given += timers(effects)
-    return replica, given
+        started_timers += timers(effects)
+    return replica, started_timers
 
 
 def test_each_view_gets_twice_the_time() -> None:
     """Whatever the network's delay is, some view is long enough for it."""
-    _, given = _leaving(2)
-    assert given == [BASE, 2 * BASE, 4 * BASE]
+    _, started_timers = _leaving(2)
+    assert started_timers == [BASE, 2 * BASE, 4 * BASE]
 
 
 def test_time_doubles_ten_times_and_no_more() -> None:
@@ -159,9 +159,9 @@ def test_time_doubles_ten_times_and_no_more() -> None:
 
 
 def test_time_is_short_again_when_somebody_was_served() -> None:
-    """Else one bad hour would make every later view change slow."""
-    replica, given = _leaving(1)
-    assert given[-1] == 2 * BASE
+    """Otherwise one bad hour would make every later view change slow."""
+    replica, started_timers = _leaving(1)
+    assert started_timers[-1] == 2 * BASE
     changes = [signed(n, ViewChange(1, None, (), n, b"")) for n in (R0, R1, R2)]
     opened = signed(R1, NewView(1, tuple(changes), (), b""))
     assert timers(give(replica, opened, sender=R1)) == [2 * BASE], "the same one still waits"
@@ -179,7 +179,7 @@ def test_time_is_short_again_when_somebody_was_served() -> None:
 
 
 @pytest.mark.parametrize("node", [R1, R2, R3])
-def test_who_restarts_while_leaving_still_leaves(node: NodeId) -> None:
+def test_a_replica_that_restarts_during_a_view_change_continues_it(node: NodeId) -> None:
     """A crash must not send a replica back into a view that it has left."""
     records: list[Any] = []
     replica = honest(node)

@@ -40,8 +40,8 @@ def test_a_bordered_system_has_the_solution_of_the_whole_one(seed: int) -> None:
         whole[:width, width:] = rows[active].T
         expected = np.linalg.solve(whole, np.concatenate([-linear, bound[active]]))
         np.testing.assert_allclose(y, expected[:width], atol=1e-8 * np.abs(expected).max())
-        found = force[active]
-        np.testing.assert_allclose(found, expected[width:], atol=1e-8 * np.abs(expected).max())
+        result = force[active]
+        np.testing.assert_allclose(result, expected[width:], atol=1e-8 * np.abs(expected).max())
         assert not np.delete(force, active).any()
 
 
@@ -78,6 +78,6 @@ def test_a_problem_without_a_factor_is_solved_by_the_interior_point(
     monkeypatch.setattr("veilgrid.masked.masking.dense_solver.ActiveSystem", no_pivot)
     solver = DenseSolver(problem)
     solver.begin(np.array([0, 1]))
-    found = solver.solve(problem.linear)
-    assert found.method == "interior point"
-    assert np.allclose(found.values, 1.0, atol=1e-6)
+    result = solver.solve(problem.linear)
+    assert result.method == "interior point"
+    assert np.allclose(result.values, 1.0, atol=1e-6)

@@ -1,4 +1,4 @@
-"""Who may ask whom for evidence, and whose answers count [attestation 8.1]."""
+"""Attestation challenges between the participants of a ledger [attestation 8.1]."""
 
 from types import SimpleNamespace
 from typing import Any
@@ -50,12 +50,12 @@ class Strict:
     def __init__(self) -> None:
         self.judged: list[str] = []
 
-    def ask(self, who: str, public_key: bytes) -> bytes | None:
-        assert public_key == AGREEMENT.keys[AGREEMENT.home(who)]
+    def ask(self, participant: str, public_key: bytes) -> bytes | None:
+        assert public_key == AGREEMENT.keys[AGREEMENT.home(participant)]
         return NONCE
 
-    def judge(self, who: str, _nonce: bytes, evidence: bytes) -> Judgement | None:
-        self.judged.append(who)
+    def judge(self, participant: str, _nonce: bytes, evidence: bytes) -> Judgement | None:
+        self.judged.append(participant)
         return Judgement(is_accepted=evidence == b"good", evidence=bytes(32), reason="r" * 999)
 
     def lapsed(self, _who: str) -> Judgement | None:
@@ -80,9 +80,9 @@ def test_evidence_is_shown_to_validators_for_ones_own_sites_under_ones_own_key(
     site: Attested,
 ) -> None:
     """Evidence that anybody can ask for can be handed on to whoever is asked."""
-    asked = Received(NodeId("validator-2"), Challenge("site:a", NONCE))
+    challenges = Received(NodeId("validator-2"), Challenge("site:a", NONCE))
     shown = Shown("site:a", NONCE, AGREEMENT.keys["site-1"] + NONCE)
-    assert site.handle(asked) == [Send(NodeId("validator-2"), shown)]
+    assert site.handle(challenges) == [Send(NodeId("validator-2"), shown)]
 
 
 @pytest.mark.parametrize(
@@ -109,13 +109,13 @@ def test_everybody_but_the_operator_and_itself_is_asked(asking: AttestingValidat
     """Again at each turn, because messages get lost."""
     for _ in range(2):
         effects = asking.handle(TimerFired(AGAIN))
-        asked = {e.message.who: e.to for e in effects if isinstance(e, Send)}
+        challenges = {e.message.who: e.to for e in effects if isinstance(e, Send)}
         others = {name: name for name in (*NAMES[2:6],)}
-        assert asked == {"site:a": "site-1", "site:b": "site-2", **others}
+        assert challenges == {"site:a": "site-1", "site:b": "site-2", **others}
 
 
 def test_an_answer_counts_only_from_the_process_that_was_asked(asking: AttestingValidator) -> None:
-    """Else one site could have another one excluded by answering badly in its name."""
+    """Otherwise one site could have another one excluded by answering badly in its name."""
     inner: Any = asking._machine
     for sender in ("site-2", "validator-2", "operator", "worker-1"):
         assert asking.handle(Received(NodeId(sender), Shown("site:a", NONCE, b"bad"))) == []
@@ -133,6 +133,6 @@ def test_a_ballot_is_cast_once_and_may_turn_to_no(asking: AttestingValidator) ->
         asking.handle(Received(NodeId("site-2"), Shown("site:b", NONCE, evidence)))
     assert [ballot.is_accepted for ballot in inner.said] == [True, False]
     assert len(inner.said[1].reason) == 300
-    asked = [e.message.who for e in asking.handle(TimerFired(AGAIN)) if isinstance(e, Send)]
-    assert "site:b" not in asked
-    assert "site:a" in asked
+    challenges = [e.message.who for e in asking.handle(TimerFired(AGAIN)) if isinstance(e, Send)]
+    assert "site:b" not in challenges
+    assert "site:a" in challenges

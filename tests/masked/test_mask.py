@@ -80,13 +80,13 @@ def test_a_masked_solution_recovers_to_the_plain_one(seed: int, name: str) -> No
     form = drawn_form(seed)
     key = draw_mask(form, SeededRandomness(seed), OPTIONS[name])
     problem = key.masked()
-    found = DenseSolver(problem).solve(problem.linear)
-    assert is_acceptable(certificate(problem, found))
+    result = DenseSolver(problem).solve(problem.linear)
+    assert is_acceptable(certificate(problem, result))
     expected = plain_solution(form)
-    assert key.recover(found.values) == pytest.approx(expected, abs=1e-6)
+    assert key.recover(result.values) == pytest.approx(expected, abs=1e-6)
     chosen = [0, 3, 7]
-    assert key.rows_for(chosen).recover(found.values) == pytest.approx(expected[chosen], abs=1e-6)
-    assert form.equal @ key.recover(found.values) == pytest.approx(form.equal_to, abs=1e-9)
+    assert key.rows_for(chosen).recover(result.values) == pytest.approx(expected[chosen], abs=1e-6)
+    assert form.equal @ key.recover(result.values) == pytest.approx(form.equal_to, abs=1e-9)
 
 
 @given(seed=st.integers(0, 10**6))
@@ -106,10 +106,10 @@ def test_two_masks_of_one_problem_share_no_number() -> None:
     """A mask that was not fresh would link a site's days by plain equality."""
     form = drawn_form(1)
     randomness = SeededRandomness(5)
-    one, two = (draw_mask(form, randomness).masked() for _ in range(2))
-    assert not np.intersect1d(one.matrix, two.matrix).size
-    assert not np.intersect1d(one.bound, two.bound).size
-    assert one.digest != two.digest
+    first, two = (draw_mask(form, randomness).masked() for _ in range(2))
+    assert not np.intersect1d(first.matrix, two.matrix).size
+    assert not np.intersect1d(first.bound, two.bound).size
+    assert first.digest != two.digest
 
 
 def test_the_random_matrix_has_the_stated_condition() -> None:
@@ -132,11 +132,11 @@ def test_decoys_never_bind_and_scales_are_positive() -> None:
     true = key.true_rows()
     assert len(true) == len(form.bound)
     assert len(problem.bound) > len(form.bound)
-    found = DenseSolver(problem).solve(problem.linear)
-    shown = slacks(problem, found.values)
+    result = DenseSolver(problem).solve(problem.linear)
+    shown = slacks(problem, result.values)
     decoys = [row for row in range(len(shown)) if row not in true]
     assert shown[decoys].min() > 1e-3
-    assert found.multipliers[decoys].max() == 0
+    assert result.multipliers[decoys].max() == 0
     assert all(is_redundant(problem, row) for row in decoys)
 
 
@@ -149,8 +149,8 @@ def test_opposite_rows_are_found_through_scaling_and_order() -> None:
     true = key.true_rows()
     matched = sum(
         1
-        for one, two in zip(pairs.first, pairs.second, strict=True)
-        if int(one) in true and int(two) in true and abs(true[int(one)] - true[int(two)]) == 12
+        for first, two in zip(pairs.first, pairs.second, strict=True)
+        if int(first) in true and int(two) in true and abs(true[int(first)] - true[int(two)]) == 12
     )
     assert matched == 12
 
@@ -169,10 +169,10 @@ def test_the_dense_solver_agrees_with_the_general_one_cold_and_warm(
     for _ in range(4):
         changed = replace(form, linear=form.linear + draw.normal(size=len(form.linear)))
         masked = replace(problem, linear=key.linear(changed.linear))
-        found = solver.solve(masked.linear)
-        assert is_acceptable(certificate(masked, found)), found.method
+        result = solver.solve(masked.linear)
+        assert is_acceptable(certificate(masked, result)), result.method
         best = changed.objective(plain_solution(changed))
-        mine = changed.objective(key.recover(found.values))
+        mine = changed.objective(key.recover(result.values))
         assert mine == pytest.approx(best, abs=1e-5 * (1.0 + abs(best)))
 
 
@@ -214,11 +214,11 @@ def test_a_feasible_stationary_point_with_a_gap_is_refused() -> None:
     inside = DenseSolver(problem).solve(problem.linear - 3.0 * problem.quadratic @ good.values)
     y = 0.5 * (good.values + inside.values)
     force, _ = optimize.nnls(problem.matrix.T, -(problem.quadratic @ y + problem.linear))
-    found = certificate(problem, quantised(y, force, ""))
-    assert found.primal <= 1e-8
-    assert found.dual <= 1e-7
-    assert found.gap > 1e-3
-    assert not is_acceptable(found)
+    result = certificate(problem, quantised(y, force, ""))
+    assert result.primal <= 1e-8
+    assert result.dual <= 1e-7
+    assert result.gap > 1e-3
+    assert not is_acceptable(result)
 
 
 def test_an_optimum_of_all_rows_but_one_is_refused() -> None:
@@ -227,13 +227,13 @@ def test_an_optimum_of_all_rows_but_one_is_refused() -> None:
     problem = draw_mask(form, SeededRandomness(8)).masked()
     good = DenseSolver(problem).solve(problem.linear)
     dropped = int(np.argmax(good.multipliers))
-    kept = np.delete(np.arange(len(problem.bound)), dropped)
-    fewer = replace(problem, matrix=problem.matrix[kept], bound=problem.bound[kept])
+    remaining = np.delete(np.arange(len(problem.bound)), dropped)
+    fewer = replace(problem, matrix=problem.matrix[remaining], bound=problem.bound[remaining])
     free = DenseSolver(fewer).solve(problem.linear)
     force = np.zeros(len(problem.bound))
-    force[kept] = free.multipliers * 1e-9
-    found = certificate(problem, quantised(free.values, force, ""))
-    assert found.dual <= 1e-6
-    assert found.gap <= 1e-6
-    assert found.primal > 1e-3
-    assert not is_acceptable(found)
+    force[remaining] = free.multipliers * 1e-9
+    result = certificate(problem, quantised(free.values, force, ""))
+    assert result.dual <= 1e-6
+    assert result.gap <= 1e-6
+    assert result.primal > 1e-3
+    assert not is_acceptable(result)

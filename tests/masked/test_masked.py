@@ -69,11 +69,16 @@ def yingkou(day: str) -> Scenario:
 def watched_run(scenario: Scenario, settings: MaskedSettings | None = None, **more):
     """Run a masked day and keep each iteration."""
     day, limits = scenario.day(), Limits.of(scenario.network)
-    kept: list[Watched] = []
+    iterations: list[Watched] = []
     outcome = plan_masked(
-        day, limits, SeededRandomness(7), settings or MaskedSettings(), watch=kept.append, **more
+        day,
+        limits,
+        SeededRandomness(7),
+        settings or MaskedSettings(),
+        watch=iterations.append,
+        **more,
     )
-    return day, limits, outcome, kept
+    return day, limits, outcome, iterations
 
 
 def liars(kind: str, *nodes: str, since: int = 1) -> MaskedCast:
@@ -94,16 +99,16 @@ def gap_to_central(day, limits, outcome) -> float:
 @pytest.mark.parametrize("has_options", [False, True])
 def test_a_masked_day_ends_at_the_optimum_whatever_the_options(has_options: bool) -> None:
     run = watched_run(SIX, MaskedSettings(options=EVERY_OPTION)) if has_options else six_bus()
-    day, limits, outcome, kept = run
-    rows = [len(own[0].problems[0].bound) for own in (kept, six_bus()[3])]
+    day, limits, outcome, iterations = run
+    rows = [len(variant[0].problems[0].bound) for variant in (iterations, six_bus()[3])]
     assert (rows[0] > rows[1]) == has_options  # decoys
     plan = outcome.coordination
     assert plan.status is RunStatus.CONVERGED
     assert abs(gap_to_central(day, limits, outcome)) <= 2e-4
     assert not outcome.refused
     assert not outcome.excluded
-    found = certify(day, limits, plan.setpoints, plan.price_p, plan.price_q).certificate
-    assert found.is_accepted, found
+    result = certify(day, limits, plan.setpoints, plan.price_p, plan.price_q).certificate
+    assert result.is_accepted, result
     assert plan.iteration_count <= 150
 
 
@@ -125,19 +130,19 @@ def refined(program: QuadraticProgram, linear, magnified: float = 1e3):
     return x + solve(missing, "clarabel", SolveSettings(tolerance=1e-12)).x / magnified
 
 
-def plain_answers(day, limits, kept: list[Watched], settings: ExchangeSettings):
+def plain_answers(day, limits, iterations: list[Watched], settings: ExchangeSettings):
     """Solve the same subproblems unmasked, by another back-end, as exactly as it can.
 
     Yields kind, masked demand, plain demand, and what both solutions cost.
     """
     metric = Metric.of(day, limits, settings.penalty, settings.evenness)
     for place, index in enumerate(day.flexible):
-        made = {}
-        for entry in kept:
+        machines = {}
+        for entry in iterations:
             offer = entry.offer
             scale = float(offer.stiffness[0])
             key = (entry.kind, scale)
-            if key not in made:
+            if key not in machines:
                 form = site_form(
                     day.sites[index],
                     scale * float(metric.active[place]),
@@ -153,8 +158,8 @@ def plain_answers(day, limits, kept: list[Watched], settings: ExchangeSettings):
                     lower=np.concatenate([plain.equal_to, np.full(len(plain.bound), -np.inf)]),
                     upper=np.concatenate([plain.equal_to, plain.bound]),
                 )
-                made[key] = form, plain, program
-            form, plain, program = made[key]
+                machines[key] = form, plain, program
+            form, plain, program = machines[key]
             near = entry.kind == "near"
             linear = form.linear(
                 offer.price_p[place] if near else day.buy,
@@ -164,16 +169,16 @@ def plain_answers(day, limits, kept: list[Watched], settings: ExchangeSettings):
                 is_cheapest=not near,
             )
             x = refined(program, linear) if near else plain_solution(program, linear)
-            own = replace(plain, linear=linear)
-            costs = own.objective(entry.solutions[place]), own.objective(x)
+            variant = replace(plain, linear=linear)
+            costs = variant.objective(entry.solutions[place]), variant.objective(x)
             yield entry.kind, entry.demand_p[place], x[form.active], costs
 
 
 def assert_as_plain(
-    day, limits, kept: list[Watched], settings: ExchangeSettings = EXCHANGE
+    day, limits, iterations: list[Watched], settings: ExchangeSettings = EXCHANGE
 ) -> None:
     """Near a target the answer is one; the cheapest answer to a price may be one of many."""
-    for kind, masked, plain, (cost, least) in plain_answers(day, limits, kept, settings):
+    for kind, masked, plain, (cost, least) in plain_answers(day, limits, iterations, settings):
         assert cost == pytest.approx(least, rel=1e-6, abs=1e-6)
         if kind == "near":
             assert masked == pytest.approx(plain, abs=1e-6)
@@ -181,46 +186,46 @@ def assert_as_plain(
 
 def test_masked_iterates_are_those_of_plain_subproblems() -> None:
     """If they drifted apart, masking would cost more than the optimum: six-bus binds limits."""
-    day, limits, _, kept = six_bus()
-    assert len(kept) > 10
-    assert {entry.kind for entry in kept} == {"tariff", "near"}
-    assert_as_plain(day, limits, kept)
+    day, limits, _, iterations = six_bus()
+    assert len(iterations) > 10
+    assert {entry.kind for entry in iterations} == {"tariff", "near"}
+    assert_as_plain(day, limits, iterations)
 
 
 def test_masked_iterates_stay_plain_ones_when_penalties_change() -> None:
     """Only H' and c' are new then; a coordinator computes both from what is registered."""
     exchange = ExchangeSettings(penalty=0.05, iteration_count_max=16)
     day, limits = SIX.day(), Limits.of(SIX.network)
-    kept: list[Watched] = []
+    iterations: list[Watched] = []
     plan_masked(
         day,
         limits,
         SeededRandomness(7),
         MaskedSettings(exchange=exchange),
-        watch=kept.append,
+        watch=iterations.append,
     )
-    assert len({float(entry.offer.stiffness[0]) for entry in kept}) > 1
-    assert all(np.ptp(entry.offer.stiffness) == 0.0 for entry in kept)
-    first, last = kept[1], kept[-1]
+    assert len({float(entry.offer.stiffness[0]) for entry in iterations}) > 1
+    assert all(np.ptp(entry.offer.stiffness) == 0.0 for entry in iterations)
+    first, last = iterations[1], iterations[-1]
     for before, after in zip(first.problems, last.problems, strict=True):
         assert (before.matrix == after.matrix).all()
         assert (before.bound == after.bound).all()
         assert not np.allclose(before.quadratic, after.quadratic)
-    assert_as_plain(day, limits, kept, exchange)
+    assert_as_plain(day, limits, iterations, exchange)
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("name", ["09"])
 def test_a_yingkou_day_is_planned_masked_within_its_goals(name: str) -> None:
     """Published: 652 to 959 iterations and about 147 s a day."""
-    day, limits, outcome, kept = watched_run(yingkou(name))
+    day, limits, outcome, iterations = watched_run(yingkou(name))
     plan = outcome.coordination
     assert plan.status is RunStatus.CONVERGED
     assert plan.iteration_count <= 150
     assert abs(gap_to_central(day, limits, outcome)) <= 2e-4
-    assert_as_plain(day, limits, kept[:2])
+    assert_as_plain(day, limits, iterations[:2])
     for place, _ in enumerate(day.flexible):
-        last = kept[-1]
+        last = iterations[-1]
         y = last.answers[place].values
         shown = slacks(last.problems[place], y)
         site = day.sites[day.flexible[place]]
@@ -260,17 +265,17 @@ def test_sites_that_fall_silent_together_are_all_excluded_at_once() -> None:
 
 def test_a_falsified_linear_cost_is_never_solved_and_its_site_excluded() -> None:
     """Bids are registered: what an owner sends later has to follow from them and the offer."""
-    day, limits, outcome, kept = six_bus("falsifying", LIAR)
+    day, limits, outcome, iterations = six_bus("falsifying", LIAR)
     assert outcome.excluded == (3,)
-    assert {len(entry.answers) for entry in kept} == {len(day.flexible) - 1}
+    assert {len(entry.answers) for entry in iterations} == {len(day.flexible) - 1}
     assert outcome.coordination.setpoints[3] == pytest.approx(day.sites[3].uncontrolled)
     assert abs(gap_to_central(without(day, 3), limits, outcome)) <= 2e-4
 
 
 def test_the_operator_knows_what_each_plan_costs_from_masked_data() -> None:
     """Its gap is relative to that, as the certificate's is."""
-    day, _, outcome, kept = six_bus()
-    for entry, seen in zip(outcome.coordination.history, kept, strict=True):
+    day, _, outcome, iterations = six_bus()
+    for entry, seen in zip(outcome.coordination.history, iterations, strict=True):
         plan = list(day.load_only)
         for index, x in zip(day.flexible, seen.solutions, strict=True):
             plan[index] = x[: len(plan[index])]
@@ -336,17 +341,17 @@ def test_a_day_is_planned_where_no_site_has_a_choice_or_none_is_left() -> None:
     assert plan.status is RunStatus.CONVERGED
     assert day.cost(plan.setpoints) == pytest.approx(day.cost(day.uncontrolled))
     free = replace(SIX.day().sites[3], uncontrolled=day.uncontrolled[3])
-    one = replace(day, sites=(*day.sites[:3], free, *day.sites[4:]))
-    found = plan_masked(one, limits, SeededRandomness(1), cast=liars("silent", LIAR))
-    assert (found.coordination.status, found.excluded) == (RunStatus.CONVERGED, (3,))
+    changed_day = replace(day, sites=(*day.sites[:3], free, *day.sites[4:]))
+    result = plan_masked(changed_day, limits, SeededRandomness(1), cast=liars("silent", LIAR))
+    assert (result.coordination.status, result.excluded) == (RunStatus.CONVERGED, (3,))
 
 
 def test_traffic_grows_with_each_iteration_and_says_what_is_sent() -> None:
-    _, _, outcome, kept = six_bus()
+    _, _, outcome, iterations = six_bus()
     plan = outcome.coordination
-    problems = sum(8 * (p.quadratic.size + p.matrix.size) for p in kept[0].problems)
+    problems = sum(8 * (p.quadratic.size + p.matrix.size) for p in iterations[0].problems)
     assert plan.byte_count > 5 * problems  # workers and four validators read them
-    assert plan.message_count > 20 * len(kept)
+    assert plan.message_count > 20 * len(iterations)
 
 
 class Court:
@@ -436,9 +441,9 @@ def test_ten_thousand_wrong_solutions_are_refused(court: Court) -> None:
     for number in range(10_000):
         kind = KINDS[number % len(KINDS)]
         place = int(draw.integers(len(court.right)))
-        found = court.judged(place, wrong_claim(court, draw, kind, place))
-        assert found is not None, f"seed=20231106 {number=} {kind=} {place=}"
-        reasons[kind].add(found.name)
+        result = court.judged(place, wrong_claim(court, draw, kind, place))
+        assert result is not None, f"seed=20231106 {number=} {kind=} {place=}"
+        reasons[kind].add(result.name)
     assert reasons["unsigned"] == {"UNSIGNED"}
     assert reasons["of another worker"] == {"OTHER_WORKER", "UNSIGNED"}
     assert "INFEASIBLE" in reasons["infeasible"]
@@ -472,9 +477,9 @@ def test_a_verdict_is_remembered_for_exactly_what_was_judged(court: Court) -> No
 def test_a_problem_is_read_once_and_other_octets_do_not_pass_under_its_digest(court: Court) -> None:
     problem = court.problems[0]
     data = ProblemData(problem.digest, *problem.matrix.shape, problem.octets)
-    held = problem_of(data)
-    assert (held.matrix == problem.matrix).all()
-    assert problem_of(data) is held
+    parsed = problem_of(data)
+    assert (parsed.matrix == problem.matrix).all()
+    assert problem_of(data) is parsed
     assert problem_of(msgspec.structs.replace(data, octets=bytes(len(data.octets)))) is None
 
 
@@ -484,8 +489,8 @@ def test_a_problem_other_than_the_assigned_one_is_refused(court: Court) -> None:
     easier = with_linear(problem, problem.linear * 0.5)
     solution = DenseSolver(easier).solve(easier.linear)
     submission = sign_solution(court.tasks[0], solution, "worker-0", court.honest.signer)
-    found = refusal(court.tasks[0], easier, submission, court.honest.signer.verify_key)
-    assert found is Refusal.OTHER_TASK
+    result = refusal(court.tasks[0], easier, submission, court.honest.signer.verify_key)
+    assert result is Refusal.OTHER_TASK
 
 
 def verdict(name: str, *, is_accepted: bool) -> Vote:

@@ -44,19 +44,19 @@ from veilgrid.secret import SeededRandomness
 def entries(export: bytes) -> list[tuple[str, Operation, Result]]:
     """Read client, operation and result of each record of the day."""
     file = msgspec.json.decode(export, type=ExportFile)
-    found = []
+    outcome = []
     for text in file.records or []:
         record = msgspec.msgpack.decode(bytes.fromhex(text), type=Record)
         if not record.operation.startswith(SYSTEM):
             operation = msgspec.msgpack.decode(record.operation, type=Operation)
             result = msgspec.msgpack.decode(record.result, type=Result)
-            found.append((record.client, operation, result))
-    return found
+            outcome.append((record.client, operation, result))
+    return outcome
 
 
 def recorded(*liar):
-    day, _, found, _ = six_bus(*liar)
-    return day, found, entries(found.coordination.record.export())
+    day, _, outcome, _ = six_bus(*liar)
+    return day, outcome, entries(outcome.coordination.record.export())
 
 
 @pytest.fixture(scope="module")
@@ -72,9 +72,9 @@ def test_an_outsider_checks_the_day_from_its_export(planned) -> None:
 
 
 def test_payments_on_the_ledger_are_those_of_the_settlement(planned) -> None:
-    said = [op for _, op, _ in entries(planned.ledger) if isinstance(op, ProposeSettlement)]
-    paid = dict(said[0].payments)
-    assert len(said) == 1
+    submitted = [op for _, op, _ in entries(planned.ledger) if isinstance(op, ProposeSettlement)]
+    paid = dict(submitted[0].payments)
+    assert len(submitted) == 1
     assert sum(paid.values()) == 0
     for account in planned.settlement.accounts:
         assert paid[client_of(account.site)] == account.payment
@@ -93,10 +93,10 @@ def test_validators_approve_no_payments_but_those_that_they_were_told() -> None:
 
 
 def test_a_plan_that_validators_have_not_approved_is_recorded_and_not_settled() -> None:
-    day, _, found, _ = watched_run(SIX, FEW)
-    assert found.coordination.status is RunStatus.ITERATION_LIMIT
-    found.coordination.record.settle({str(site.name): 0 for site in day.sites})
-    export = found.coordination.record.export()
+    day, _, outcome, _ = watched_run(SIX, FEW)
+    assert outcome.coordination.status is RunStatus.ITERATION_LIMIT
+    outcome.coordination.record.settle({str(site.name): 0 for site in day.sites})
+    export = outcome.coordination.record.export()
     assert check_export(export, "ledger.json").problems == ()
     kinds = [type(op) for _, op, _ in entries(export)]
     assert (kinds.count(ProposeIteration), kinds.count(ProposeSettlement)) == (3, 0)
@@ -109,45 +109,49 @@ def test_a_step_takes_one_batch_for_each_of_its_five_parts() -> None:
 
 
 def test_each_solution_is_by_the_drawn_worker_and_carries_a_quorum() -> None:
-    day, found, told = recorded()
-    solves = [op for _, op, _ in told if isinstance(op, Solve)]
-    accepted = [r for _, op, r in told if isinstance(op, Verdict) and isinstance(r, Settled)]
-    votes = [op for _, op, r in told if isinstance(op, Verdict) and not isinstance(r, Refused)]
-    assert len(solves) == len(accepted) > found.coordination.iteration_count * len(day.flexible)
+    day, outcome, ledger_entries = recorded()
+    solves = [op for _, op, _ in ledger_entries if isinstance(op, Solve)]
+    accepted = [
+        r for _, op, r in ledger_entries if isinstance(op, Verdict) and isinstance(r, Settled)
+    ]
+    votes = [
+        op for _, op, r in ledger_entries if isinstance(op, Verdict) and not isinstance(r, Refused)
+    ]
+    assert len(solves) == len(accepted) > outcome.coordination.iteration_count * len(day.flexible)
     assert all(result.is_accepted for result in accepted)
     assert len(votes) == 3 * len(solves)
-    late = [op for _, op, r in told if isinstance(op, Verdict) and isinstance(r, Refused)]
+    late = [op for _, op, r in ledger_entries if isinstance(op, Verdict) and isinstance(r, Refused)]
     assert len(late) <= len(solves), "only the fourth validator comes after the quorum"
     assert all(op.is_accepted for op in late)
-    steps = [op for _, op, _ in told if isinstance(op, ProposeIteration)]
+    steps = [op for _, op, _ in ledger_entries if isinstance(op, ProposeIteration)]
     assert [op.iteration for op in steps] == list(range(1, len(steps) + 1))
     assert [op.is_last for op in steps] == [False] * (len(steps) - 1) + [True]
     assert {op.primal_residual for op in steps} != {0}
 
 
 def test_a_cheating_worker_is_replaced_by_the_ledger() -> None:
-    _, found, told = recorded("infeasible", "worker-1")
-    ends = [r for _, op, r in told if isinstance(op, Verdict) and isinstance(r, Settled)]
+    _, outcome, ledger_entries = recorded("infeasible", "worker-1")
+    ends = [r for _, op, r in ledger_entries if isinstance(op, Verdict) and isinstance(r, Settled)]
     wrong = [result for result in ends if not result.is_accepted]
     assert wrong
     assert {result.subject for result in wrong} == {"worker-1"}
     assert all(result.workers == ("worker-2",) for result in wrong)
-    assert found.coordination.status is RunStatus.CONVERGED
+    assert outcome.coordination.status is RunStatus.CONVERGED
 
 
 def test_a_silent_site_is_recorded_as_absent() -> None:
-    day, found, told = recorded("silent", LIAR, 3)
-    assert found.excluded == (3,)
-    absent = [op for _, op, _ in told if isinstance(op, Absent)]
+    day, outcome, ledger_entries = recorded("silent", LIAR, 3)
+    assert outcome.excluded == (3,)
+    absent = [op for _, op, _ in ledger_entries if isinstance(op, Absent)]
     assert {op.who for op in absent} == {client_of(str(day.sites[3].name))}
 
 
 def test_days_in_the_published_form_are_recorded_too() -> None:
     day, limits = SIX.day(), Limits.of(SIX.network)
     few, misconduct = replace(SHORT, iteration_count_max=3), Misconduct(refusing={3: 3})
-    found = plan_masked_published(day, limits, SeededRandomness(1), few, misconduct=misconduct)
-    assert found.excluded == (3,)
-    chain = found.coordination.record
+    outcome = plan_masked_published(day, limits, SeededRandomness(1), few, misconduct=misconduct)
+    assert outcome.excluded == (3,)
+    chain = outcome.coordination.record
     chain.settle({str(site.name): 0 for site in day.sites})
     assert check_export(chain.export(), "ledger.json").problems == ()
 
@@ -158,18 +162,18 @@ def test_a_refused_plan_of_the_plain_ledger_is_on_record() -> None:
     run = LedgerRun(
         randomness=SeededRandomness(1), solvers={"worker-0": lambda *_: lazy}, is_recorded=True
     )
-    told = entries(run.run(day, limits).record.export())
-    votes = [op.is_accepted for _, op, _ in told if isinstance(op, Approve)]
+    ledger_entries = entries(run.run(day, limits).record.export())
+    votes = [op.is_accepted for _, op, _ in ledger_entries if isinstance(op, Approve)]
     assert votes == [False] * 3 + [True] * 3
 
 
 def test_every_iterate_of_neighbours_is_on_record() -> None:
-    found = plan_day(SIX.day(), "neighbour-ledger", randomness=SeededRandomness(1))
-    steps = [op for _, op, _ in entries(found.ledger) if isinstance(op, ProposeIteration)]
-    assert len(steps) == found.outcome.iteration_count
+    outcome = plan_day(SIX.day(), "neighbour-ledger", randomness=SeededRandomness(1))
+    steps = [op for _, op, _ in entries(outcome.ledger) if isinstance(op, ProposeIteration)]
+    assert len(steps) == outcome.outcome.iteration_count
     assert len({op.digest for op in steps}) == len(steps)
     assert steps[-1].is_last
-    assert steps[-1].primal_residual == int(found.outcome.history[-1].primal * 1e9)
+    assert steps[-1].primal_residual == int(outcome.outcome.history[-1].primal * 1e9)
 
 
 def test_an_iterate_that_misses_its_bid_is_refused() -> None:
@@ -179,26 +183,26 @@ def test_an_iterate_that_misses_its_bid_is_refused() -> None:
     with ThreadPoolExecutor(1) as pool:
         metric = Metric.of(day, limits, 1.5, 0.5)
         iterates = RecordedSites(day, metric, pool, chain)
-    own = [day.sites[i] for i in day.flexible]
-    x = [site.uncontrolled for site in own]
-    said = SiteAnswer(
+    members = [day.sites[i] for i in day.flexible]
+    x = [site.uncontrolled for site in members]
+    submitted = SiteAnswer(
         x,
-        np.array([site.demand_p(each) for site, each in zip(own, x, strict=True)]),
-        np.array([site.demand_q(each) for site, each in zip(own, x, strict=True)]),
+        np.array([site.demand_p(each) for site, each in zip(members, x, strict=True)]),
+        np.array([site.demand_q(each) for site, each in zip(members, x, strict=True)]),
     )
-    iterates.take(said)
+    iterates.take(submitted)
     iterates.note(Progress(1, 0.1, 0.1, 0.0))
     iterates.close(is_last=False)
-    less = said.demand_p.copy()
+    less = submitted.demand_p.copy()
     less[0] -= 1e-3
-    iterates.take(said._replace(demand_p=less))
+    iterates.take(submitted._replace(demand_p=less))
     iterates.note(Progress(2, 0.1, 0.1, 0.0))
     with pytest.raises(RunAborted) as caught:
         iterates.close(is_last=False)
-    assert caught.value.culprit == str(own[0].name)
+    assert caught.value.culprit == str(members[0].name)
 
 
-def test_what_the_ledger_refuses_ends_the_day() -> None:
+def test_a_rejected_operation_ends_the_day() -> None:
     day = SIX.day()
     chain = plain_chain(day, Council(), SeededRandomness(1))
     with pytest.raises(RunAborted, match="ledger rejected"):

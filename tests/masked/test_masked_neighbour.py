@@ -101,11 +101,13 @@ def test_the_whole_run_is_that_of_neighbours_who_solve_for_themselves(monkeypatc
 
     class Replayed(LocalSites):
         def answer(self, question: Ask, offer: ExchangeState, iteration: int) -> SiteAnswer:
-            found = super().answer(question, offer, iteration)
+            result = super().answer(question, offer, iteration)
             if question is not Ask.TARIFF:
-                return found
-            own = [x[: len(site.linear)] for x, site in zip(first.solutions, members, strict=True)]
-            return SiteAnswer(own, first.demand_p, first.demand_q)
+                return result
+            local = [
+                x[: len(site.linear)] for x, site in zip(first.solutions, members, strict=True)
+            ]
+            return SiteAnswer(local, first.demand_p, first.demand_q)
 
     by_day = replace(settings.at(day), balance=Balance.BY_DAY)
     metric = Metric.of(day, limits, settings.penalty, settings.evenness)
@@ -145,11 +147,11 @@ def test_a_masked_local_problem_is_the_local_problem() -> None:
     seen = edges[-1]
     for k, bus in enumerate(seen.buses):
         form = seen.forms[k]
-        own = Targets(*(part[bus : bus + 1] for part in seen.targets))
+        local = Targets(*(part[bus : bus + 1] for part in seen.targets))
         plain = form.problem
         program = QuadraticProgram(
             quadratic=sparse.csc_matrix(plain.quadratic),
-            linear=form.linear(own),
+            linear=form.linear(local),
             matrix=sparse.csc_matrix(sparse.vstack([plain.equal, plain.matrix])),
             lower=np.concatenate([plain.equal_to, np.full(len(plain.bound), -np.inf)]),
             upper=np.concatenate([plain.equal_to, plain.bound]),
@@ -205,8 +207,8 @@ def test_among_neighbours_who_cheats_is_treated_as_under_a_coordinator() -> None
 
 def test_the_operator_runs_each_coordination(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("veilgrid.masked.variants.masked_consensus.PUBLISHED", SHORT)
-    found = plan_day(SIX.day(), "masked", randomness=SeededRandomness(1), coordination="neighbour")
-    assert found.is_as_wanted
+    result = plan_day(SIX.day(), "masked", randomness=SeededRandomness(1), coordination="neighbour")
+    assert result.is_as_wanted
     with pytest.raises(InputError, match="not coordinated in this way"):
         plan_day(SIX.day(), "central", coordination="neighbour")
 

@@ -25,7 +25,7 @@ def edge_of(index: int) -> EdgeDevice:
 
 
 @pytest.mark.parametrize("power", [-2, 1, 2])
-def test_who_has_no_key_comes_to_the_problem_that_the_key_gives(power: int) -> None:
+def test_the_scaled_problem_can_be_derived_without_the_key(power: int) -> None:
     edge = edge_of(1)
     masked = edge.key.quadratic(edge.form.scaled(4.0**power).problem.quadratic)
     assert scale_penalty(edge.near, edge.cheapest, power).quadratic == pytest.approx(
@@ -35,7 +35,7 @@ def test_who_has_no_key_comes_to_the_problem_that_the_key_gives(power: int) -> N
 
 def test_a_power_out_of_range_or_problems_of_two_shapes_make_no_task() -> None:
     edge, other = edge_of(1), edge_of(3).cheapest
-    cache = ProblemCache({one.digest: one for one in (edge.near, edge.cheapest, other)})
+    cache = ProblemCache({item.digest: item for item in (edge.near, edge.cheapest, other)})
     sound = edge.bid().tasked(1, NEAR, octets_of(edge.near.linear), 2)
     cache.put(sound)
     cache.put(replace(sound, step=2, power=10**6))
@@ -45,12 +45,12 @@ def test_a_power_out_of_range_or_problems_of_two_shapes_make_no_task() -> None:
 
 @pytest.mark.parametrize("is_as_bid", [True, False])
 def test_validators_judge_only_penalties_that_follow_from_the_bid(is_as_bid: bool) -> None:
-    """Else a site and the operator could change its costs after gate closure."""
+    """Otherwise a site and the operator could change its costs after gate closure."""
     edge, agreement = edge_of(1), agreement_for(DAY, Faults())
     validator, book = day_builds(DAY, agreement, 1, Faults())["validator-1"]([]), edge.bid()
     second = edge.cheapest if is_as_bid else scale_penalty(edge.near, edge.cheapest, -1)
     cache, view = validator.cache, validator.view
-    cache.problems |= {one.digest: one for one in (edge.near, second)}
+    cache.problems |= {item.digest: item for item in (edge.near, second)}
     cache.put(replace(book.tasked(1, NEAR, octets_of(edge.near.linear), 1), cheapest=second.digest))
     view.is_open, view.bids[book.site] = True, book.digest
     announced = cache.data_digest(1, book.site)
@@ -58,4 +58,4 @@ def test_validators_judge_only_penalties_that_follow_from_the_bid(is_as_bid: boo
     validator.handle(Received(agreement.home(book.site), book))
     solved = Solved(book.site, 1, Claim(b"", b"y", "worker-1"), b"", b"")
     effects = validator.handle(Received("worker-1", solved))
-    assert any(isinstance(one, Compute) for one in effects) == is_as_bid
+    assert any(isinstance(item, Compute) for item in effects) == is_as_bid

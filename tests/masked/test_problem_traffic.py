@@ -17,17 +17,19 @@ def test_requests_that_have_piled_up_get_one_copy_and_a_later_one_another() -> N
     agreed = agreement_of(day, validator_count=4, worker_count=2, group_count=1)
     me = agreed.groups["mill"]
     names = (me, agreed.operator, *agreed.validators, *agreed.workers)
-    agreed = msgspec.structs.replace(agreed, keys={one: fresh_signer().verify_key for one in names})
-    own = {"mill": day.sites[1]}, {"mill": 0.0}, {"mill": (1.0, 1.0)}
-    sites = EdgeDevices(me, agreed, signer, *own, SeededRandomness(1))
-    (job,) = [one for one in sites.handle(TimerFired(START)) if isinstance(one, Compute)]
+    agreed = msgspec.structs.replace(
+        agreed, keys={item: fresh_signer().verify_key for item in names}
+    )
+    site_data = {"mill": day.sites[1]}, {"mill": 0.0}, {"mill": (1.0, 1.0)}
+    sites = EdgeDevices(me, agreed, signer, *site_data, SeededRandomness(1))
+    (job,) = [item for item in sites.handle(TimerFired(START)) if isinstance(item, Compute)]
     masked = job.kernel(*job.arguments)
     sites.handle(Computed(job.job, masked))
-    asked = Received(agreed.workers[0], FetchProblem("site:mill", masked.near.digest))
+    request = Received(agreed.workers[0], FetchProblem("site:mill", masked.near.digest))
 
     def copies() -> int:
-        sent = [one for _ in range(15) for one in sites.handle(asked) if isinstance(one, Send)]
-        return sum(isinstance(one.message, ProblemData) for one in sent)
+        sent = [item for _ in range(15) for item in sites.handle(request) if isinstance(item, Send)]
+        return sum(isinstance(item.message, ProblemData) for item in sent)
 
     assert copies() == 1
     sites.handle(TimerFired(AGAIN))

@@ -36,9 +36,9 @@ def shaken(server: Credentials, client: Credentials) -> tuple[dict, dict]:
 def test_both_sides_learn_the_node_the_role_and_the_signature_key(
     authority: Authority, tmp_path: Path
 ) -> None:
-    one = authority.issue(tmp_path, "p1", "party", verify_key=bytes(range(32)))
+    credentials = authority.issue(tmp_path, "p1", "party", verify_key=bytes(range(32)))
     other = authority.issue(tmp_path, "site.12", "site")
-    seen_by_server, seen_by_client = shaken(one, other)
+    seen_by_server, seen_by_client = shaken(credentials, other)
     assert identity_of(seen_by_server) == Identity(NodeId("site.12"), "site", b"")
     assert identity_of(seen_by_client) == Identity(NodeId("p1"), "party", bytes(range(32)))
 
@@ -60,12 +60,12 @@ def test_two_authorities_are_trusted_while_one_replaces_the_other(
     authority: Authority, tmp_path: Path
 ) -> None:
     successor = Authority.create("successor")
-    one = authority.issue(tmp_path, "p1", "party")
+    credentials = authority.issue(tmp_path, "p1", "party")
     other = successor.issue(tmp_path, "p2", "party")
     both = authority.certificate_pem + successor.certificate_pem
-    for made in (one, other):
+    for made in (credentials, other):
         made.authority.write_bytes(both)
-    shaken(one, other)
+    shaken(credentials, other)
 
 
 def test_a_saved_authority_goes_on_issuing_and_its_key_is_private(

@@ -29,7 +29,7 @@ from veilgrid.machine import (
 from veilgrid.runtime.codec import Codec
 from veilgrid.runtime.driver import Driver, run_guarded
 from veilgrid.runtime.journal import Journal
-from veilgrid.runtime.supervisor.supervisor import run_machines
+from veilgrid.runtime.supervisor.in_process import run_machines
 from veilgrid.secret import SeededRandomness, SystemRandomness
 
 ME, PEER = NodeId("me"), NodeId("peer")
@@ -136,8 +136,8 @@ def test_nothing_leaves_before_the_record_before_it_is_on_disk(tmp_path: Path) -
                 await asyncio.sleep(0)
         while len(wire.calls) < 40:
             await asyncio.sleep(0)
-        for kind, _, what, records in wire.calls:
-            number = what.number if kind == "send" else what
+        for kind, _, payload, records in wire.calls:
+            number = payload.number if kind == "send" else payload
             assert records >= number
         driver.stop()
         await driver.run()
@@ -149,7 +149,7 @@ def test_nothing_leaves_before_the_record_before_it_is_on_disk(tmp_path: Path) -
 
 
 def test_a_journal_is_shortened_while_the_machine_goes_on(tmp_path: Path) -> None:
-    """What runs for years does not fill its disk, and forgets nothing that it needs."""
+    """A long-running process neither fills its disk nor loses a record that it needs."""
     path = tmp_path / "journal"
 
     async def main() -> None:
@@ -261,7 +261,7 @@ def test_a_message_to_oneself_comes_back_without_a_network() -> None:
 
 
 def test_seeded_randomness_is_refused() -> None:
-    """Whoever knows the seed of a node knows its shares."""
+    """The seed of a node would reveal its shares."""
 
     class Party:
         def __init__(self, randomness: Any) -> None:
@@ -303,7 +303,7 @@ def test_a_bug_ends_the_process_with_70_and_a_known_error_with_its_code(
     assert run_guarded(ended_by(lambda _: ["no effect"])) == 70
 
 
-def test_what_a_bug_worked_on_is_not_printed(capsys: pytest.CaptureFixture[str]) -> None:
+def test_a_bug_does_not_print_the_values_involved(capsys: pytest.CaptureFixture[str]) -> None:
     """Texts of foreign exceptions quote values; a share in a log is a share given away."""
 
     def kernel(text: str) -> int:

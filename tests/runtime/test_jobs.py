@@ -36,14 +36,14 @@ def named(numbers: list[int]) -> list[tuple[str, int]]:
 def test_processes_give_what_one_gives_and_name_what_is_refused() -> None:
     alone = list(each(squared, named([1, 2, 3, 5]), Workers()))
     together = list(each(squared, named([1, 2, 3, 5]), Workers(jobs=2)))
-    assert sorted(alone, key=lambda one: one.name) == sorted(together, key=lambda one: one.name)
-    assert {one.name: one.result for one in alone} == {"n1": 1, "n2": 4, "n3": None, "n5": 25}
-    assert [one.fault for one in alone if one.fault] == ["three: is refused"]
+    assert sorted(alone, key=lambda job: job.name) == sorted(together, key=lambda job: job.name)
+    assert {job.name: job.result for job in alone} == {"n1": 1, "n2": 4, "n3": None, "n5": 25}
+    assert [job.fault for job in alone if job.fault] == ["three: is refused"]
 
 
 def test_a_piece_whose_process_ends_is_given_up_alone(tmp_path: Path) -> None:
-    done = {one.name: one for one in each(squared, named([1, 4, 2, 5]), Workers(jobs=2))}
-    assert {name: one.result for name, one in done.items()} == {
+    done = {job.name: job for job in each(squared, named([1, 4, 2, 5]), Workers(jobs=2))}
+    assert {name: job.result for name, job in done.items()} == {
         "n1": 1,
         "n2": 4,
         "n4": None,
@@ -51,7 +51,7 @@ def test_a_piece_whose_process_ends_is_given_up_alone(tmp_path: Path) -> None:
     }
     assert done["n4"].fault == "its process ended 3 times before it was done"
     again = list(each(killed_once, [("once", str(tmp_path / "mark"))], Workers(jobs=2)))
-    assert [one.result for one in again] == ["done"], "the second try counts"
+    assert [job.result for job in again] == ["done"], "the second try counts"
 
 
 def test_a_cluster_gives_the_same_and_survives_the_loss_of_a_worker() -> None:
@@ -60,12 +60,12 @@ def test_a_cluster_gives_the_same_and_survives_the_loss_of_a_worker() -> None:
         n_workers=2, threads_per_worker=1, dashboard_address=None, host="127.0.0.1"
     ) as cluster:
         numbers = [1, 2, 3, 5, 6, 7, 8, 9]
-        found = {}
-        for one in each(slowly, named(numbers), Workers(cluster=cluster.scheduler_address)):
-            if not found:
-                os.kill(one.result[1], signal.SIGKILL)  # type: ignore[index]
-            found[one.name] = one.result and one.result[0]
-    assert found == {f"n{number}": number**2 if number != 3 else None for number in numbers}
+        results = {}
+        for job in each(slowly, named(numbers), Workers(cluster=cluster.scheduler_address)):
+            if not results:
+                os.kill(job.result[1], signal.SIGKILL)  # type: ignore[index]
+            results[job.name] = job.result and job.result[0]
+    assert results == {f"n{number}": number**2 if number != 3 else None for number in numbers}
 
 
 def slowly(number: int) -> tuple[int, int]:

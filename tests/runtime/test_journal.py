@@ -59,13 +59,13 @@ def test_a_journal_cut_anywhere_holds_exactly_the_whole_blocks_before_the_cut(
     whole = path.read_bytes()
     cut = data.draw(st.integers(0, len(whole)))
     path.write_bytes(whole[:cut])
-    found = read(path, key)
+    records = read(path, key)
     expected = [record for block in blocks for record in block]
-    assert found == expected[: len(found)]
-    assert len(found) in [sum(block_sizes[:count]) for count in range(len(blocks) + 1)]
+    assert records == expected[: len(records)]
+    assert len(records) in [sum(block_sizes[:count]) for count in range(len(blocks) + 1)]
     if cut == len(whole):
-        assert found == expected
-    assert read(path, key) == found, "the cut tail stays cut"
+        assert records == expected
+    assert read(path, key) == records, "the cut tail stays cut"
 
 
 @given(block_sizes=sizes, key=keys, data=st.data())
@@ -80,21 +80,21 @@ def test_a_changed_octet_is_never_taken_for_a_record(
     path.write_bytes(octets)
     expected = [record for block in blocks[:-1] for record in block]
     try:
-        found = read(path, key)
+        records = read(path, key)
     except JournalCorrupt:
         assert len(blocks) > 1
     else:
-        assert found == expected, "only the last block may be missing"
+        assert records == expected, "only the last block may be missing"
 
 
 def test_a_journal_whose_middle_is_damaged_is_refused_and_left_as_it_is(path: Path) -> None:
     written(path, [1, 1, 1], None)
-    octets = bytearray(path.read_bytes())
-    octets[45] ^= 1
-    path.write_bytes(octets)
+    data = bytearray(path.read_bytes())
+    data[45] ^= 1
+    path.write_bytes(data)
     with pytest.raises(JournalCorrupt, match="restore the file"):
         read(path, None)
-    assert path.read_bytes() == octets
+    assert path.read_bytes() == data
 
 
 def test_blocks_cannot_be_dropped_exchanged_or_taken_from_another_journal(
@@ -102,15 +102,15 @@ def test_blocks_cannot_be_dropped_exchanged_or_taken_from_another_journal(
 ) -> None:
     """Somebody who can write the disk but has no key must not rewrite history unnoticed."""
     written(path, [1, 1, 1], KEY)
-    octets = path.read_bytes()
-    length = (len(octets) - 40) // 3
-    first, second, third = (octets[40 + i * length : 40 + (i + 1) * length] for i in range(3))
+    data = path.read_bytes()
+    length = (len(data) - 40) // 3
+    first, second, third = (data[40 + i * length : 40 + (i + 1) * length] for i in range(3))
     for forged in (second + third, second + first + third, first + third):
-        path.write_bytes(octets[:40] + forged)
+        path.write_bytes(data[:40] + forged)
         with pytest.raises(JournalCorrupt):
             read(path, KEY)
     written(tmp_path / "other", [1, 1, 1], KEY)
-    path.write_bytes(octets[:40] + (tmp_path / "other").read_bytes()[40:])
+    path.write_bytes(data[:40] + (tmp_path / "other").read_bytes()[40:])
     assert read(path, KEY) == []
 
 
@@ -131,13 +131,13 @@ def test_a_block_of_another_history_of_the_same_journal_does_not_fit(
         journal.close()
         return path.read_bytes()
 
-    one, other = goes_on(1), goes_on(2, 3)
-    path.write_bytes(one + other[len(one) :])
+    first, other = goes_on(1), goes_on(2, 3)
+    path.write_bytes(first + other[len(first) :])
     try:
-        found = read(path, key)
+        records = read(path, key)
     except JournalCorrupt:
         return
-    assert Add(3, 3) not in found, "what followed another history is not taken up"
+    assert Add(3, 3) not in records, "what followed another history is not taken up"
 
 
 def test_an_encrypted_journal_shows_nothing_and_opens_with_its_key_only(tmp_path: Path) -> None:
@@ -179,7 +179,7 @@ def test_a_compacted_journal_holds_the_new_records_and_goes_on(tmp_path: Path) -
 
 
 def test_a_journal_holds_nothing_more_of_erased_kinds(tmp_path: Path) -> None:
-    """Not even for who has its key: secrets of a day die with it."""
+    """Not even the key's holder can read them, so the secrets of a day end with it."""
     path, codec = tmp_path / "j", Codec(Add | Vote)
     journal = Journal.open(path, codec)
     for record in (Add(1, 1), Vote(77, 2**40 + 7), Add(2, 2)):
@@ -237,7 +237,7 @@ def test_a_full_disk_ends_the_journal_and_what_was_durable_stays(tmp_path: Path)
 
 
 class Platter:
-    """What a power cut leaves: written pages that a successful sync has brought to the disk.
+    """A disk that keeps only the pages which a successful sync has written.
 
     After a failed one the system forgets that they are not there, as Linux does.
     """
@@ -249,9 +249,9 @@ class Platter:
         for name in ("write", "fsync", "ftruncate"):
             monkeypatch.setattr(os, name, getattr(self, name))
 
-    def write(self, descriptor: int, octets: bytes) -> int:
-        count = self._write(descriptor, octets)
-        self._dirty[os.lseek(descriptor, 0, os.SEEK_CUR) - count] = bytes(octets[:count])
+    def write(self, descriptor: int, data: bytes) -> int:
+        count = self._write(descriptor, data)
+        self._dirty[os.lseek(descriptor, 0, os.SEEK_CUR) - count] = bytes(data[:count])
         return count
 
     def ftruncate(self, descriptor: int, length: int) -> None:
@@ -261,14 +261,14 @@ class Platter:
         written, self._dirty = self._dirty, {}
         if self.is_failing:
             raise OSError(5, "Input/output error")
-        for place, octets in written.items():
-            self.octets.extend(bytes(max(0, place + len(octets) - len(self.octets))))
-            self.octets[place : place + len(octets)] = octets
+        for place, data in written.items():
+            self.octets.extend(bytes(max(0, place + len(data) - len(self.octets))))
+            self.octets[place : place + len(data)] = data
         self._sync(descriptor)
 
 
 @pytest.mark.parametrize("end", ["killed before the sync", "the sync fails"])
-def test_what_a_later_life_acts_on_outlives_a_power_cut(
+def test_records_read_after_a_restart_survive_a_power_cut(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, end: str
 ) -> None:
     """The cache shows more than the disk has; who trusts it votes twice after the cut."""

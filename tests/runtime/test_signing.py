@@ -41,7 +41,7 @@ def test_a_signature_holds_for_its_domain_and_payload_only(payload: bytes, place
     assert not verify(SIGNER.verify_key, "ledger/1/prepare", payload, bytes(flipped))
 
 
-def test_what_is_signed_is_as_documented_and_an_independent_library_agrees() -> None:
+def test_the_signed_bytes_are_as_documented_and_an_independent_library_agrees() -> None:
     signed = canonical("d", b"payload")
     assert signed.startswith(b"veilgrid signature 1\x00\x00\x01d")
     assert len(signed) == 24 + 32

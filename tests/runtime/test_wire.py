@@ -19,20 +19,20 @@ VECTORS = json.loads((Path(__file__).parents[1] / "vectors" / "wire.json").read_
 BY_NAME = {kind.__name__: kind for kind in (Added, Ping, Pong, Vote)}
 
 
-def read_all(octets: bytes, pieces: list[int], length_max: int = 1 << 20) -> list[Frame]:
+def read_all(data: bytes, pieces: list[int], length_max: int = 1 << 20) -> list[Frame]:
     reader, frames, position, turn = FrameReader(length_max), [], 0, 0
-    while position < len(octets):
+    while position < len(data):
         view = reader.buffer()
-        wanted = pieces[turn % len(pieces)] if pieces else len(octets)
-        count = min(wanted, len(view), len(octets) - position)
-        view[:count] = octets[position : position + count]
+        piece_length = pieces[turn % len(pieces)] if pieces else len(data)
+        count = min(piece_length, len(view), len(data) - position)
+        view[:count] = data[position : position + count]
         frames += reader.advance(count)
         position, turn = position + count, turn + 1
     return frames
 
 
-def decode_all(octets: bytes, length_max: int) -> list[object]:
-    return [Codec(MESSAGES).decode(frame.body) for frame in read_all(octets, [], length_max)]
+def decode_all(data: bytes, length_max: int) -> list[object]:
+    return [Codec(MESSAGES).decode(frame.body) for frame in read_all(data, [], length_max)]
 
 
 @pytest.mark.parametrize("vector", VECTORS["frames"], ids=lambda vector: vector["what"])
@@ -77,11 +77,11 @@ def test_frames_survive_any_cut_of_the_stream(
         Frame(wire.DATA, sequence, index, bytes([index + 1]) * length)
         for index, (length, sequence) in enumerate(bodies)
     ]
-    octets = b"".join(
+    data = b"".join(
         pack_header(frame.kind, len(frame.body), frame.sequence, frame.acknowledged) + frame.body
         for frame in sent
     )
-    assert read_all(octets, pieces) == sent
+    assert read_all(data, pieces) == sent
 
 
 def test_a_frame_that_is_too_large_is_refused_from_its_header_alone() -> None:
@@ -108,7 +108,7 @@ def test_no_octets_make_decoding_fail_otherwise_than_malformed(octets: bytes) ->
         assert isinstance(codec.decode(octets), codec.types)
 
 
-def test_what_a_refused_frame_holds_is_not_repeated_in_the_error() -> None:
+def test_the_content_of_a_rejected_frame_is_not_repeated_in_the_error() -> None:
     body = msgspec.msgpack.encode({"type": "Vote", "round": "canary-41", "value": 1})
     with pytest.raises(MalformedFrame) as caught:
         Codec(MESSAGES).decode(body)
