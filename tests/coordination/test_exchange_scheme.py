@@ -1,4 +1,4 @@
-"""Exchange reaches the optimum of the whole, keeps the limits, and does not mind names or units."""
+"""Exchange ADMM reaches the central optimum within the limits, regardless of order and units."""
 
 from dataclasses import replace
 
@@ -32,10 +32,10 @@ from veilgrid.scenario.folders import open_scenario
 from veilgrid.scenario.scenario import Scenario
 
 
-def planned(scenario: Scenario, **more):
-    """Plan, and check what every plan must keep; return the cost and the outcome."""
+def plan_and_check(scenario: Scenario, **options):
+    """Plan a day, check convergence and limits, and return the cost and the outcome."""
     day, limits = scenario.day(), Limits.of(scenario.network)
-    outcome = plan_exchange(day, limits, **more)
+    outcome = plan_exchange(day, limits, **options)
     assert outcome.status is RunStatus.CONVERGED
     if not limits.are_absent:
         assert limits.excess(day.flows(outcome.setpoints)).max() <= 1e-6
@@ -45,7 +45,7 @@ def planned(scenario: Scenario, **more):
 @given(scenario=scenarios(has_limits=True))
 @settings(max_examples=40)
 def test_random_networks_are_planned_at_the_optimum(scenario: Scenario) -> None:
-    """Every kind of device, limits, charging, any base: the cost of the central optimum."""
+    """The cost equals the central optimum for all device kinds, limits and base powers."""
     day, limits = scenario.day(), Limits.of(scenario.network)
     best = central(day, limits)
     outcome = plan_exchange(day, limits)
@@ -59,26 +59,28 @@ def test_random_networks_are_planned_at_the_optimum(scenario: Scenario) -> None:
     assert abs(cost - optimum) <= 2e-4 * turnover(day, optimum)
     if not limits.are_absent:
         assert limits.excess(day.flows(outcome.setpoints)).max() <= 1e-6
-    found = certify(day, limits, outcome.setpoints, outcome.price_p, outcome.price_q).certificate
-    assert found.is_accepted, found
-    assert found.bound <= optimum + 1e-7 * max(1.0, abs(optimum))
+    certificate = certify(
+        day, limits, outcome.setpoints, outcome.price_p, outcome.price_q
+    ).certificate
+    assert certificate.is_accepted, certificate
+    assert certificate.bound <= optimum + 1e-7 * max(1.0, abs(optimum))
 
 
 @pytest.mark.parametrize("day", sorted(OPTIMA))
 def test_published_days_are_planned_at_the_optimum(day: str) -> None:
-    cost, outcome = planned(yingkou(day))
+    cost, outcome = plan_and_check(yingkou(day))
     assert cost == pytest.approx(OPTIMA[day], rel=1e-4)
     assert outcome.iteration_count <= 10
 
 
 def test_binding_voltage_limits_are_met_at_the_optimum() -> None:
-    cost, outcome = planned(tightened(yingkou("09"), 3.0, 0.94, 1.05))
+    cost, outcome = plan_and_check(tightened(yingkou("09"), 3.0, 0.94, 1.05))
     assert cost == pytest.approx(39016.65, rel=2e-4)
     assert outcome.iteration_count <= 60
 
 
-def test_an_infeasible_day_is_found_out_and_explained() -> None:
-    """It must not be called not converged, and a person must learn which limit to relax."""
+def test_an_infeasible_day_is_detected_and_explained() -> None:
+    """The status must not be an iteration limit, and the result must name the violated limit."""
     scenario = tightened(yingkou("09"), 3.0, 0.96, 1.05)
     limits = Limits.of(scenario.network)
     outcome = plan_exchange(scenario.day(), limits)
@@ -89,16 +91,16 @@ def test_an_infeasible_day_is_found_out_and_explained() -> None:
     assert {interval for _, interval, _ in outcome.violations} <= set(range(96))
 
 
-def test_a_day_without_any_choice_is_a_plan_of_one_iteration() -> None:
+def test_a_day_without_flexibility_takes_one_iteration() -> None:
     scenario = replace(open_scenario("six-bus"), devices=())
-    cost, outcome = planned(scenario)
+    cost, outcome = plan_and_check(scenario)
     day = scenario.day()
     assert outcome.iteration_count == 1
     assert cost == pytest.approx(day.exchange_cost(sum(s.load_p for s in day.sites)))
 
 
-def test_a_day_without_any_choice_that_breaks_a_limit_is_infeasible() -> None:
-    """Nobody can move, so no price is high enough: it must not come out as a number."""
+def test_a_day_without_flexibility_that_violates_a_limit_is_infeasible() -> None:
+    """No price is high enough if nobody can respond, so the run must not report a cost."""
     scenario = tightened(replace(open_scenario("six-bus"), devices=()), 4.0, 0.99, 1.05)
     limits = Limits.of(scenario.network)
     outcome = plan_exchange(scenario.day(), limits)
@@ -108,102 +110,102 @@ def test_a_day_without_any_choice_that_breaks_a_limit_is_infeasible() -> None:
 
 
 @pytest.mark.parametrize(("currency", "base"), [(7.3, 1.0), (1.0, 10.0)])
-def test_units_do_not_change_the_way(currency: float, base: float) -> None:
+def test_convergence_does_not_depend_on_units(currency: float, base: float) -> None:
     """A penalty in fixed units would need tuning for each currency and each base."""
     plain = open_scenario("six-bus")
-    one, first = planned(plain)
-    two, second = planned(in_other_units(plain, currency, base))
+    first_cost, first = plan_and_check(plain)
+    second_cost, second = plan_and_check(in_other_units(plain, currency, base))
     best = central(plain.day(), Limits.of(plain.network))
     optimum = plain.day().cost(best.setpoints)
-    assert two / currency == pytest.approx(one, abs=1e-4 * optimum)
-    # What counts as kept is stated in per-unit, so another base stops some iterations elsewhere.
+    assert second_cost / currency == pytest.approx(first_cost, abs=1e-4 * optimum)
+    # The feasibility tolerance is in per-unit, so the iteration count varies with the base.
     assert abs(first.iteration_count - second.iteration_count) <= 0.25 * first.iteration_count
 
 
-def test_the_order_of_the_tables_does_not_change_the_way() -> None:
+def test_convergence_does_not_depend_on_the_order_of_the_tables() -> None:
     plain = open_scenario("six-bus")
-    one, first = planned(plain)
-    two, second = planned(shuffled(plain, 3))
-    assert two == pytest.approx(one, rel=1e-4)
+    first_cost, first = plan_and_check(plain)
+    second_cost, second = plan_and_check(shuffled(plain, 3))
+    assert second_cost == pytest.approx(first_cost, rel=1e-4)
     assert abs(first.iteration_count - second.iteration_count) <= 0.25 * first.iteration_count
 
 
-def test_a_start_from_the_last_day_is_no_slower() -> None:
+def test_a_warm_start_is_no_slower() -> None:
     scenario = open_scenario("six-bus")
-    cost, first = planned(scenario)
-    again, second = planned(scenario, start=first.warm)
+    cost, first = plan_and_check(scenario)
+    again, second = plan_and_check(scenario, start=first.warm)
     assert second.iteration_count <= first.iteration_count
     assert again == pytest.approx(cost, rel=1e-4)
 
 
 @pytest.mark.parametrize("day", ["07", "08"])
-def test_a_start_from_the_last_day_is_no_slower_where_the_tariff_decides(day: str) -> None:
-    """Yesterday's batteries are no reason to refuse today's optimum: it is found at once."""
-    _, before = planned(yingkou("06"))
-    _, cold = planned(yingkou(day))
-    cost, warm = planned(yingkou(day), start=before.warm)
+def test_a_warm_start_is_no_slower_if_the_tariff_response_is_optimal(day: str) -> None:
+    """The responses to the tariff are checked before the warm start is applied."""
+    _, before = plan_and_check(yingkou("06"))
+    _, cold = plan_and_check(yingkou(day))
+    cost, warm = plan_and_check(yingkou(day), start=before.warm)
     assert warm.iteration_count == cold.iteration_count == 1
     assert cost == pytest.approx(OPTIMA[day], rel=1e-4)
 
 
-def test_a_start_is_taken_over_by_names_of_sites() -> None:
-    """Days differ in who has a choice: a wind site in a calm has none."""
-    _, outcome = planned(open_scenario("six-bus"))
+def test_a_warm_start_matches_sites_by_name() -> None:
+    """The set of flexible sites varies. A wind site, for example, is inflexible in a calm."""
+    _, outcome = plan_and_check(open_scenario("six-bus"))
     last = outcome.warm
     assert isinstance(last, ExchangeState)
     count = len(last.members)
     assert count >= 2
-    blank = np.zeros_like(last.target_p)
+    zeros = np.zeros_like(last.target_p)
     opening = ExchangeState(
-        target_p=blank,
-        target_q=blank,
-        price_p=blank + 1.0,
-        price_q=blank,
+        target_p=zeros,
+        target_q=zeros,
+        price_p=zeros + 1.0,
+        price_q=zeros,
         members=("newcomer", *reversed(last.members[1:])),
     )
-    found = last.fitted(opening)
-    assert found is not None
-    assert found.members == opening.members
-    np.testing.assert_array_equal(found.target_p[0], opening.target_p[0])
-    np.testing.assert_array_equal(found.price_p[0], opening.price_p[0])
-    np.testing.assert_array_equal(found.target_p[1:], last.target_p[:0:-1])
-    np.testing.assert_array_equal(found.price_q[1:], last.price_q[:0:-1])
+    adapted = last.fitted(opening)
+    assert adapted is not None
+    assert adapted.members == opening.members
+    np.testing.assert_array_equal(adapted.target_p[0], opening.target_p[0])
+    np.testing.assert_array_equal(adapted.price_p[0], opening.price_p[0])
+    np.testing.assert_array_equal(adapted.target_p[1:], last.target_p[:0:-1])
+    np.testing.assert_array_equal(adapted.price_q[1:], last.price_q[:0:-1])
     shorter = replace(last, target_p=last.target_p[:, 1:])
     assert shorter.fitted(opening) is None
     assert replace(last, members=tuple("?" * (k + 1) for k in range(count))).fitted(opening) is None
 
 
 @pytest.mark.parametrize("penalty", [0.2, 20.0])
-def test_poor_penalties_are_mended_on_the_way(penalty: float) -> None:
-    """A day whose scale was guessed wrong by ten must not cost ten times the iterations."""
+def test_residual_balancing_corrects_poor_penalties(penalty: float) -> None:
+    """A penalty that is wrong by a factor of ten must not cost ten times the iterations."""
     scenario = open_scenario("six-bus")
     day, limits = scenario.day(), Limits.of(scenario.network)
-    mended = plan_exchange(day, limits, ExchangeSettings(penalty=penalty))
-    kept = plan_exchange(day, limits, ExchangeSettings(penalty=penalty, balance=Balance.NONE))
-    assert mended.status is RunStatus.CONVERGED
-    assert mended.iteration_count <= 100
-    assert mended.iteration_count < kept.iteration_count
+    balanced = plan_exchange(day, limits, ExchangeSettings(penalty=penalty))
+    unbalanced = plan_exchange(day, limits, ExchangeSettings(penalty=penalty, balance=Balance.NONE))
+    assert balanced.status is RunStatus.CONVERGED
+    assert balanced.iteration_count <= 100
+    assert balanced.iteration_count < unbalanced.iteration_count
 
 
-def test_a_stiff_day_with_small_penalties_is_mended_on_the_way() -> None:
+def test_residual_balancing_corrects_small_penalties_on_a_congested_day() -> None:
     scenario = tightened(yingkou("09"), 3.0, 0.945, 1.05)
-    _, outcome = planned(scenario, settings=ExchangeSettings(penalty=0.2))
-    assert outcome.iteration_count <= 80  # 65; more than 150 with the penalties as given.
+    _, outcome = plan_and_check(scenario, settings=ExchangeSettings(penalty=0.2))
+    assert outcome.iteration_count <= 80  # 65 with balancing, over 150 without
 
 
 @pytest.mark.parametrize("sell", [1.0, 1.5])
-def test_sales_that_pay_for_purchases_leave_no_large_distance_from_limits(sell: float) -> None:
-    """It was set by all payments, cost more than the gap allowed, and no such day ended."""
+def test_the_tightening_margin_stays_small_if_revenue_cancels_cost(sell: float) -> None:
+    """A margin scaled by gross payments would exceed the gap budget and prevent convergence."""
     scenario = sunny(sell)
     day, limits = scenario.day(), Limits.of(scenario.network)
     best = day.cost(central(day, limits).setpoints)
-    cost, outcome = planned(scenario)
+    cost, outcome = plan_and_check(scenario)
     assert outcome.iteration_count <= 60
     assert cost == pytest.approx(best, abs=1e-4 * turnover(day, best))
 
 
 def sunny(sell: float) -> Scenario:
-    """A battery fills while a rating keeps sun from being sold, and serves a load afterwards."""
+    """Build a day on which a battery stores PV that a rating keeps from being exported."""
     bus = [Bus(name=BusId(f"b{i}"), kind="customer" if i else "slack") for i in range(3)]
     load = np.zeros((3, 2))
     load[2, 1] = 0.0434
@@ -242,17 +244,17 @@ def sunny(sell: float) -> Scenario:
     )
 
 
-def test_a_distance_from_limits_that_has_become_dear_is_set_anew_at_once() -> None:
-    """It was set when rows weighed little, and stayed so large for good after offer 64."""
+def test_a_tightening_margin_over_budget_is_updated_immediately() -> None:
+    """A margin that was set at low shadow prices must not persist after iteration 64."""
     scenario = open_scenario("six-bus")
     day, limits = scenario.day(), Limits.of(scenario.network)
     settings = ExchangeSettings()
     metric = Metric.of(day, limits, settings.penalty, settings.evenness)
     coordinator = Coordinator(KnownDay.of(day), limits, metric, settings)
     coordinator.declare(*day.demands(day.load_only))
-    blank = np.zeros((len(day.flexible), day.interval_count))
+    zeros = np.zeros((len(day.flexible), day.interval_count))
     coordinator.start(
-        ExchangeState(target_p=blank, target_q=blank, price_p=blank + day.buy, price_q=blank)
+        ExchangeState(target_p=zeros, target_q=zeros, price_p=zeros + day.buy, price_q=zeros)
     )
     for _ in range(4):
         offer = coordinator.offer()
@@ -264,8 +266,8 @@ def test_a_distance_from_limits_that_has_become_dear_is_set_anew_at_once() -> No
     assert coordinator.network.inner_cost <= BUDGET_OVERRUN_MAX / 3.0 * before
 
 
-def test_a_change_of_penalties_leaves_targets_and_prices_where_they_are() -> None:
-    """Otherwise each change would throw the run back."""
+def test_a_penalty_change_keeps_targets_and_prices() -> None:
+    """Otherwise each change would undo some of the progress."""
     scenario = open_scenario("six-bus")
     day, limits = scenario.day(), Limits.of(scenario.network)
     settings = ExchangeSettings(memory=1)
@@ -274,14 +276,14 @@ def test_a_change_of_penalties_leaves_targets_and_prices_where_they_are() -> Non
     coordinator.declare(*day.demands(day.load_only))
     rng = np.random.default_rng(5)
     shape = (len(day.flexible), day.interval_count)
-    blank = np.zeros(shape)
+    zeros = np.zeros(shape)
     coordinator.start(
-        ExchangeState(target_p=blank, target_q=blank, price_p=blank + day.buy, price_q=blank)
+        ExchangeState(target_p=zeros, target_q=zeros, price_p=zeros + day.buy, price_q=zeros)
     )
     offer, changes = coordinator.offer(), 0
     for _ in range(40):
         wild = rng.normal(size=(2, *shape))
-        wild -= wild.mean(axis=1, keepdims=True)  # Targets move, prices hardly do.
+        wild -= wild.mean(axis=1, keepdims=True)  # Targets move, but prices barely do.
         before = offer.stiffness
         coordinator.take(SiteAnswer([], offer.target_p + wild[0], offer.target_q + wild[1]))
         offer = coordinator.offer()
@@ -294,15 +296,17 @@ def test_a_change_of_penalties_leaves_targets_and_prices_where_they_are() -> Non
     assert changes > 0
 
 
-def test_a_start_that_does_not_fit_is_left_aside() -> None:
+def test_an_incompatible_warm_start_is_ignored() -> None:
     """Days with other sites or another horizon follow each other in one command."""
-    _, other = planned(replace(open_scenario("six-bus"), devices=()))
-    cost, _ = planned(open_scenario("six-bus"), start=other.warm)
-    assert cost == pytest.approx(planned(open_scenario("six-bus"), start="nonsense")[0], rel=1e-9)
+    _, other = plan_and_check(replace(open_scenario("six-bus"), devices=()))
+    cost, _ = plan_and_check(open_scenario("six-bus"), start=other.warm)
+    assert cost == pytest.approx(
+        plan_and_check(open_scenario("six-bus"), start="nonsense")[0], rel=1e-9
+    )
 
 
-def test_progress_is_told_each_iteration_and_may_end_the_run() -> None:
-    """What was reached must be handed back, not lost."""
+def test_progress_is_reported_each_iteration_and_can_end_the_run() -> None:
+    """An interrupted run must return its last iterate."""
     scenario = open_scenario("six-bus")
     seen: list[Progress] = []
 
@@ -319,7 +323,7 @@ def test_progress_is_told_each_iteration_and_may_end_the_run() -> None:
     assert day.cost(outcome.setpoints) == pytest.approx(seen[-1].cost)
 
 
-def test_an_iteration_limit_hands_back_what_was_reached() -> None:
+def test_the_iteration_limit_returns_the_last_iterate() -> None:
     scenario = open_scenario("six-bus")
     day = scenario.day()
     short = ExchangeSettings(iteration_count_max=5)
@@ -336,10 +340,10 @@ def test_an_iteration_limit_hands_back_what_was_reached() -> None:
     evenness=st.sampled_from([0.0, 0.5, 1.0]),
 )
 @settings(max_examples=8)
-def test_settings_change_the_way_but_not_the_end(
+def test_the_optimum_does_not_depend_on_the_settings(
     memory: int, interval: int, relaxation: float, evenness: float
 ) -> None:
-    """Acceleration must be safe: a poor mix may cost iterations, never the optimum."""
+    """Poor acceleration settings may cost iterations, but never optimality."""
     scenario = open_scenario("six-bus")
     day, limits = scenario.day(), Limits.of(scenario.network)
     chosen = ExchangeSettings(
@@ -356,7 +360,7 @@ def test_settings_change_the_way_but_not_the_end(
     assert day.cost(outcome.setpoints) == pytest.approx(optimum, rel=1e-4)
 
 
-def test_site_gaps_are_asked_for_again_where_answers_settled_or_prices_closed_the_gap() -> None:
+def test_site_gaps_are_requested_again_once_the_residual_or_the_gap_has_fallen() -> None:
     fresh, failed = Retry(), Retry(residual=0.5, site_gap=3.0)
     assert fresh.should_retry(1e9, 0.0, 1.0)
     assert failed.should_retry(0.3, 10.0, 10.0)  # It has fallen by 40 %.
@@ -368,19 +372,19 @@ def test_site_gaps_are_asked_for_again_where_answers_settled_or_prices_closed_th
     assert not Retry(residual=0.0, site_gap=3.0).should_retry(0.1, 0.0, 10.0)
 
 
-def test_a_certificate_that_failed_narrowly_is_tried_again_soon(
+def test_a_narrowly_failed_gap_check_is_retried_soon(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """On this day prices close the gap while answers stay as far apart as they were."""
+    """On this day, prices close the gap while the primal residual stays constant."""
     seen: list[Progress] = []
     tried: list[tuple[int, float]] = []
-    judged = StopRule.is_met
+    is_met = StopRule.is_met
 
-    def noted(self: StopRule, gap: float, residual: float) -> bool:
+    def record_check(self: StopRule, gap: float, residual: float) -> bool:
         tried.append((len(seen), gap))
-        return judged(self, gap, residual)
+        return is_met(self, gap, residual)
 
-    monkeypatch.setattr(StopRule, "is_met", noted)
+    monkeypatch.setattr(StopRule, "is_met", record_check)
     day = open_scenario("simbench-rural-2016-01-23").day()
     run = plan_exchange(day, Limits.of(day.network), progress=seen.append)
     assert run.status is RunStatus.CONVERGED

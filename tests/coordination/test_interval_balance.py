@@ -1,4 +1,4 @@
-"""Penalties are balanced interval by interval: what is judged, and what it is worth."""
+"""Tests of residual balancing with one penalty factor per interval."""
 
 import numpy as np
 import pytest
@@ -14,7 +14,7 @@ from veilgrid.scenario.folders import open_scenario
 
 
 @given(seed=st.integers(0, 2**32 - 1))
-def test_the_signs_of_sums_over_sites_say_what_the_ratio_says(seed: int) -> None:
+def test_the_signs_of_sums_over_sites_match_the_residual_ratio(seed: int) -> None:
     rng = np.random.default_rng(seed)
     price, target = np.exp(rng.normal(0.0, 3.0, (2, 5, 8)))  # (site, interval)
     parts = np.array([IntervalBalance.excess(p, t) for p, t in zip(price, target, strict=True)])
@@ -24,7 +24,7 @@ def test_the_signs_of_sums_over_sites_say_what_the_ratio_says(seed: int) -> None
     np.testing.assert_array_equal(softer, ratio < IntervalBalance.LOW)
 
 
-def test_stiffness_changes_where_asked_and_stays_within_bounds() -> None:
+def test_penalty_scaling_changes_where_requested_and_stays_within_bounds() -> None:
     balance = IntervalBalance(3)
     stiffer, softer = np.array([True, False, False]), np.array([False, True, False])
     for count in range(1, 8):
@@ -34,8 +34,8 @@ def test_stiffness_changes_where_asked_and_stays_within_bounds() -> None:
 
 
 @pytest.mark.parametrize("stiffness", [0.25, 16.0])
-def test_a_step_in_stiff_intervals_is_a_step_with_other_penalties(stiffness: float) -> None:
-    """The network step knows penalties in two ways; they have to say the same."""
+def test_penalty_scaling_equals_a_step_with_scaled_penalties(stiffness: float) -> None:
+    """The network step takes penalties in two ways, which must be equivalent."""
     day = open_scenario("six-bus").day()
     limits, rng = Limits.of(day.network), np.random.default_rng(5)
     inverse_penalty = rng.uniform(0.002, 0.02, (2, len(day.sites)))
@@ -43,16 +43,16 @@ def test_a_step_in_stiff_intervals_is_a_step_with_other_penalties(stiffness: flo
     plain = NetworkStep(limits, day.buy, day.sell, *(inverse_penalty / stiffness), 1e4)
     stiff = NetworkStep(limits, day.buy, day.sell, *inverse_penalty, 1e4)
     stiff.stiffen(np.full(day.interval_count, stiffness))
-    for found, expected in zip(stiff.project(*state), plain.project(*state), strict=True):
-        np.testing.assert_allclose(found, expected, rtol=1e-9, atol=1e-9)
+    for actual, expected in zip(stiff.project(*state), plain.project(*state), strict=True):
+        np.testing.assert_allclose(actual, expected, rtol=1e-9, atol=1e-9)
 
 
 def test_a_day_balanced_by_interval_costs_the_same_and_takes_no_longer() -> None:
     day = open_scenario("six-bus").day()
     limits = Limits.of(day.network)
     fixed = plan_exchange(day, limits, ExchangeSettings(balance=Balance.NONE))
-    found = plan_exchange(day, limits)
-    assert found.status == fixed.status == "converged"
+    balanced = plan_exchange(day, limits)
+    assert balanced.status == fixed.status == "converged"
     cost = day.cost(fixed.setpoints)
-    assert day.cost(found.setpoints) == pytest.approx(cost, rel=2 * ExchangeSettings().gap_max)
-    assert found.iteration_count <= fixed.iteration_count
+    assert day.cost(balanced.setpoints) == pytest.approx(cost, rel=2 * ExchangeSettings().gap_max)
+    assert balanced.iteration_count <= fixed.iteration_count

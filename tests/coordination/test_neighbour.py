@@ -1,4 +1,4 @@
-"""Neighbours reach the optimum of the whole, keep the limits, and do not mind names or units."""
+"""The scheme ``neighbour`` reaches the central optimum, regardless of order and units."""
 
 from dataclasses import replace
 from pathlib import Path
@@ -37,7 +37,7 @@ def bundled(name: str) -> Scenario:
 
 
 def sunny(scenario: Scenario, factor: float) -> Scenario:
-    """More sun: the feeder exports, prices lie between the two tariffs."""
+    """Scale up the forecasts, so that the feeder exports and prices lie between the tariffs."""
     devices = tuple(
         replace(device, available_mw=device.available_mw * factor)
         if hasattr(device, "available_mw")
@@ -60,11 +60,11 @@ def tightened(scenario: Scenario, impedance: float, low: float, high: float) -> 
     return replace(scenario, network=network)
 
 
-def gap(scenario: Scenario, **chosen: float) -> tuple[float, int]:
-    """Relative cost above the optimum, and iterations; the plan must keep all limits."""
+def gap(scenario: Scenario, **options: float) -> tuple[float, int]:
+    """Return the relative optimality gap and the iteration count, after checking the limits."""
     day, limits = scenario.day(), Limits.of(scenario.network)
     best = central(day, limits)
-    outcome = plan_neighbour(day, limits, NeighbourSettings(**chosen))
+    outcome = plan_neighbour(day, limits, NeighbourSettings(**options))
     assert outcome.status is RunStatus.CONVERGED
     assert limits.excess(day.flows(outcome.setpoints)).max() <= 1e-6
     optimum = day.cost(best.setpoints)
@@ -113,7 +113,7 @@ def test_export_and_curtailment_are_found() -> None:
 
 
 @pytest.mark.parametrize(("factor", "base"), [(7.3, 1.0), (1.0, 10.0)])
-def test_units_do_not_change_the_way(factor: float, base: float) -> None:
+def test_convergence_does_not_depend_on_units(factor: float, base: float) -> None:
     """Penalties and tolerances follow the day's own price and power."""
     plain = tightened(yingkou("09"), 3.0, 0.94, 1.05)
     ratio = base / plain.network.base_mva
@@ -143,10 +143,10 @@ def test_units_do_not_change_the_way(factor: float, base: float) -> None:
         buy=plain.buy * factor,
         sell=plain.sell * factor,
     )
-    one, two = (plan_neighbour(s.day(), Limits.of(s.network)) for s in (plain, other))
-    assert one.status is two.status is RunStatus.CONVERGED
-    assert abs(one.iteration_count - two.iteration_count) <= 5
-    assert two.history[-1].cost == pytest.approx(factor * one.history[-1].cost, rel=1e-4)
+    first, second = (plan_neighbour(s.day(), Limits.of(s.network)) for s in (plain, other))
+    assert first.status is second.status is RunStatus.CONVERGED
+    assert abs(first.iteration_count - second.iteration_count) <= 5
+    assert second.history[-1].cost == pytest.approx(factor * first.history[-1].cost, rel=1e-4)
 
 
 def test_order_of_buses_does_not_matter() -> None:
@@ -163,13 +163,13 @@ def test_order_of_buses_does_not_matter() -> None:
         load_p_mw=scenario.load_p_mw[order],
         load_q_mvar=scenario.load_q_mvar[order],
     )
-    one, two = (plan_neighbour(s.day(), Limits.of(s.network)) for s in (scenario, shuffled))
-    assert one.status is two.status is RunStatus.CONVERGED
-    assert two.history[-1].cost == pytest.approx(one.history[-1].cost, rel=1e-4)
+    first, second = (plan_neighbour(s.day(), Limits.of(s.network)) for s in (scenario, shuffled))
+    assert first.status is second.status is RunStatus.CONVERGED
+    assert second.history[-1].cost == pytest.approx(first.history[-1].cost, rel=1e-4)
 
 
 def test_prices_are_those_of_the_optimum() -> None:
-    """What neighbours pay each other follows from them."""
+    """Payments between neighbours are computed from these prices."""
     scenario = tightened(yingkou("09"), 3.0, 0.94, 1.05)
     day, limits = scenario.day(), Limits.of(scenario.network)
     outcome = plan_neighbour(day, limits, NeighbourSettings(gap_max=1e-7))
@@ -178,7 +178,7 @@ def test_prices_are_those_of_the_optimum() -> None:
     np.testing.assert_allclose(outcome.price_q, best.price_q, atol=0.01 * float(day.buy.max()))
 
 
-def test_start_from_the_last_day_does_no_harm() -> None:
+def test_a_warm_start_does_no_harm() -> None:
     scenario = tightened(yingkou("09"), 3.0, 0.94, 1.05)
     day, limits = scenario.day(), Limits.of(scenario.network)
     first = plan_neighbour(day, limits)
@@ -189,10 +189,10 @@ def test_start_from_the_last_day_does_no_harm() -> None:
 
 @given(scenario=scenarios(has_limits=True))
 @settings(max_examples=25, deadline=None, suppress_health_check=list(HealthCheck))
-def test_what_is_said_to_have_converged_is_at_the_optimum(scenario: Scenario) -> None:
-    """Every kind of device, limits, charging, any base: cost of the central optimum.
+def test_a_converged_plan_is_optimal(scenario: Scenario) -> None:
+    """The cost equals the central optimum for all device kinds, limits and base powers.
 
-    Neighbours do not converge on every day within their limit of iterations; then they say so.
+    Some days reach the iteration limit, which the status must then report.
     """
     day, limits = scenario.day(), Limits.of(scenario.network)
     best = central(day, limits)
@@ -233,7 +233,7 @@ def test_a_load_behind_too_small_a_branch_is_infeasible() -> None:
     assert {limits.describe(row) for row, _, _ in outcome.violations} == {("rating", bus)}
 
 
-def test_a_day_without_a_plan_ends_at_the_limit_and_says_why() -> None:
+def test_an_infeasible_day_lists_its_violations_within_the_iteration_limit() -> None:
     scenario = tightened(yingkou("09"), 3.0, 0.96, 1.05)
     outcome = plan_neighbour(
         scenario.day(), Limits.of(scenario.network), NeighbourSettings(iteration_count_max=30)
@@ -243,7 +243,7 @@ def test_a_day_without_a_plan_ends_at_the_limit_and_says_why() -> None:
     assert outcome.iteration_count <= 30
 
 
-def test_a_site_that_contradicts_itself_is_named() -> None:
+def test_an_infeasible_site_is_named() -> None:
     scenario = bundled("six-bus")
     bus = scenario.network.buses[1].name
     broken = Battery(
@@ -259,7 +259,7 @@ def test_a_site_that_contradicts_itself_is_named() -> None:
         plan_neighbour(scenario.day(), Limits.of(scenario.network))
 
 
-def test_progress_is_told_each_iteration() -> None:
+def test_progress_is_reported_each_iteration() -> None:
     scenario = bundled("six-bus")
     seen: list[Progress] = []
     outcome = plan_neighbour(scenario.day(), Limits.of(scenario.network), progress=seen.append)
@@ -278,9 +278,9 @@ def test_polygon_minimum_is_the_minimum(seed: int, reach: float) -> None:
     root = rng.normal(size=(2, 2))
     hessian = root @ root.T + 0.1 * np.eye(2)
     linear = 3.0 * rng.normal(size=2)
-    found = polygon_minimum(hessian[np.newaxis], linear[:, np.newaxis], reach)[:, 0]
+    minimiser = polygon_minimum(hessian[np.newaxis], linear[:, np.newaxis], reach)[:, 0]
     sides = polygon()
-    assert (sides @ found).max() <= reach + 1e-9
+    assert (sides @ minimiser).max() <= reach + 1e-9
 
     def value(y: np.ndarray) -> float:
         return float(0.5 * y @ hessian @ y - linear @ y)
@@ -292,9 +292,9 @@ def test_polygon_minimum_is_the_minimum(seed: int, reach: float) -> None:
         constraints={"type": "ineq", "fun": lambda y: reach - sides @ y, "jac": lambda _: -sides},
         method="SLSQP",
     )
-    assert value(found) <= oracle.fun + 1e-6 * max(1.0, abs(oracle.fun))
+    assert value(minimiser) <= oracle.fun + 1e-6 * max(1.0, abs(oracle.fun))
 
 
 @pytest.mark.parametrize("content", [b"", b"1234567", bytes(8 * 5), np.full(6, np.nan).tobytes()])
-def test_arrays_of_the_wrong_size_or_value_are_refused(content: bytes) -> None:
+def test_arrays_of_the_wrong_size_or_value_are_rejected(content: bytes) -> None:
     assert floats_of(content, 2, 3) is None

@@ -1,4 +1,4 @@
-"""The network step against a general solver that has all rows, and its dual against theory."""
+"""The network step is compared with a general solver, and its dual with duality theory."""
 
 from dataclasses import replace
 
@@ -29,24 +29,24 @@ seeds = st.integers(0, 2**32 - 1)
 def test_box_dual_finds_the_minimum_of_any_semidefinite_form(
     seed: int, count: int, rank: int, exponent: int
 ) -> None:
-    """Rows that repeat each other, or do nothing, must neither stall nor mislead the method."""
+    """Duplicate and zero rows must neither stall nor mislead the active-set method."""
     rng = np.random.default_rng(seed)
     root = rng.normal(size=(count, rank)) * 10.0**exponent
     root[rng.random(count) < 0.2] = 0.0
     if count > 1 and rng.random() < 0.5:
         root[0] = root[-1]
     gram = root @ root.T
-    # The step's push lies in the rows' span, but for the bounds of the rows.
-    push = root @ rng.normal(size=rank) + rng.normal(size=count) * 10.0**exponent
+    # The linear term lies in the span of the rows, apart from their bounds.
+    linear = root @ rng.normal(size=rank) + rng.normal(size=count) * 10.0**exponent
     low = np.zeros(count)
     high = rng.choice([0.0, 0.5, 3.0, 100.0], count)
     start = rng.uniform(low, high)
-    found = box_dual(gram, push, low, high, start)
-    assert ((low <= found) & (found <= high)).all()
+    dual = box_dual(gram, linear, low, high, start)
+    assert ((low <= dual) & (dual <= high)).all()
     oracle = solve(
         QuadraticProgram(
             quadratic=sparse.csc_matrix(gram),
-            linear=-push,
+            linear=-linear,
             matrix=sparse.identity(count, format="csc"),
             lower=low,
             upper=high,
@@ -54,10 +54,10 @@ def test_box_dual_finds_the_minimum_of_any_semidefinite_form(
     )
 
     def value(m: np.ndarray) -> float:
-        return float(0.5 * m @ gram @ m - push @ m)
+        return float(0.5 * m @ gram @ m - linear @ m)
 
-    size = max(1.0, abs(value(oracle.x)), float(np.abs(push) @ high))
-    assert value(found) <= value(oracle.x) + 1e-7 * size
+    size = max(1.0, abs(value(oracle.x)), float(np.abs(linear) @ high))
+    assert value(dual) <= value(oracle.x) + 1e-7 * size
 
 
 def nearest(
@@ -68,12 +68,12 @@ def nearest(
     state: np.ndarray,
     interval: int,
 ) -> tuple[SolveStatus, np.ndarray]:
-    """Solve one interval with every row present; rows and columns are (active, reactive) buses."""
+    """Project one interval with all constraints. Variables are active, then reactive demands."""
     count = len(network.buses)
     wide = 2 * count + 2
-    blank = np.zeros((count, 1))
+    zeros = np.zeros((count, 1))
     plain = replace(limits, correction=None)
-    known = np.isfinite(plain.excess(flows(limits.tree, blank, blank))[:, 0])
+    known = np.isfinite(plain.excess(flows(limits.tree, zeros, zeros))[:, 0])
     rows, low, high = [], [], []
     for number in np.flatnonzero(known):
         active, reactive, bound = limits.row(int(number))
@@ -102,8 +102,8 @@ def nearest(
         lower=np.array(low),
         upper=np.array(high),
     )
-    found = solve(problem, settings=SolveSettings(tolerance=1e-11))
-    return found.status, found.x[: 2 * count]
+    solution = solve(problem, settings=SolveSettings(tolerance=1e-11))
+    return solution.status, solution.x[: 2 * count]
 
 
 @given(
@@ -116,7 +116,7 @@ def nearest(
 def test_the_projection_is_the_nearest_point_that_the_network_can_carry(
     network: Network, seed: int, scale: float, is_corrected: bool
 ) -> None:
-    """Rows join only when exceeded; one that never joined would leave a limit broken."""
+    """Constraints are generated lazily, so a missing one would leave a limit violated."""
     rng = np.random.default_rng(seed)
     limits, count, intervals = Limits.of(network), len(network.buses), 3
     if is_corrected:
@@ -130,7 +130,7 @@ def test_the_projection_is_the_nearest_point_that_the_network_can_carry(
     step = NetworkStep(
         limits, buy, sell, inverse_penalty[:count], inverse_penalty[count:], shadow_price_max=1e7
     )
-    for _ in range(2):  # The second time starts from the rows of the first.
+    for _ in range(2):  # The second pass reuses the working set.
         target = step.project(state[:count], state[count:])
         unmet = {interval for _, interval in step.unmet()}
         for t in range(intervals):
@@ -141,9 +141,9 @@ def test_the_projection_is_the_nearest_point_that_the_network_can_carry(
                 assert t in unmet
                 continue
             if t in unmet:
-                continue  # Feasible by a hair: the ceiling is what stops it.
-            found = np.concatenate([target.target_p[:, t], target.target_q[:, t]])
-            np.testing.assert_allclose(found, best, atol=2e-5 * max(scale, 1.0))
+                continue  # It is barely feasible, and the shadow price hits its bound.
+            projected = np.concatenate([target.target_p[:, t], target.target_q[:, t]])
+            np.testing.assert_allclose(projected, best, atol=2e-5 * max(scale, 1.0))
         fine = [t for t in range(intervals) if t not in unmet]
         excess = limits.excess(flows(limits.tree, target.target_p, target.target_q))
         assert excess[:, fine].max(initial=-np.inf) <= 1e-8
@@ -153,10 +153,10 @@ def test_the_projection_is_the_nearest_point_that_the_network_can_carry(
 
 @given(network=networks(has_limits=True), seed=seeds, distance=st.sampled_from([0.0, 1e-3, 0.1]))
 @settings(max_examples=60)
-def test_no_row_is_exceeded_where_none_is_near(
+def test_intervals_that_are_screened_out_violate_no_limit(
     network: Network, seed: int, distance: float
 ) -> None:
-    """Intervals that are not looked at must not hide a broken limit."""
+    """Screening must not hide a violated limit."""
     rng = np.random.default_rng(seed)
     limits, shape = Limits.of(network), (len(network.buses), 12)
     if rng.random() < 0.5:
@@ -165,10 +165,10 @@ def test_no_row_is_exceeded_where_none_is_near(
     state = flows(limits.tree, *(rng.normal(size=(2, *shape)) * 10.0 ** rng.uniform(-2, 1, 12)))
     others = np.setdiff1d(np.arange(12), limits.near(state, distance))
     assert (limits.excess(state)[:, others] <= -distance + 1e-12).all()
-    held = np.array([3, 8])
-    part = Flows(*(values[:, held] for values in state))
-    near = np.intersect1d(held, limits.near(state, distance))
-    np.testing.assert_array_equal(held[limits.near(part, distance, held)], near)
+    columns = np.array([3, 8])
+    part = Flows(*(values[:, columns] for values in state))
+    near = np.intersect1d(columns, limits.near(state, distance))
+    np.testing.assert_array_equal(columns[limits.near(part, distance, columns)], near)
 
 
 @given(network=networks(has_limits=False), seed=seeds)
@@ -195,10 +195,10 @@ def test_without_limits_one_price_clears_each_interval(network: Network, seed: i
 
 @given(scenario=scenarios(has_limits=True), seed=seeds, size=st.sampled_from([0.1, 1.0, 10.0]))
 @settings(max_examples=40)
-def test_no_prices_whatever_prove_more_than_the_optimum(
+def test_the_dual_bound_holds_for_arbitrary_prices(
     scenario: Scenario, seed: int, size: float
 ) -> None:
-    """The certificate's bound must hold for prices that a liar chose, not only for good ones."""
+    """The certificate's bound must also hold for prices that an adversary chose."""
     day, limits = scenario.day(), Limits.of(scenario.network)
     best = central(day, limits)
     assume(best.status is RunStatus.CONVERGED)
@@ -216,22 +216,22 @@ def test_no_prices_whatever_prove_more_than_the_optimum(
     shape = (count, day.interval_count)
     target = step.project(size * rng.normal(size=shape), size * rng.normal(size=shape))
     answer = solve_best_responses(day, target.price_p, target.price_q)
-    found = bound_from_prices(day, limits, best.setpoints, answer, target)
+    certificate = bound_from_prices(day, limits, best.setpoints, answer, target)
     paid = float(np.abs(target.price_p).max() + np.abs(target.price_q).max())
-    assert found.bound <= optimum + 1e-6 * max(abs(optimum), paid, 1.0)
-    assert found.dual <= 1e-12
-    assert found.cost == pytest.approx(optimum)
+    assert certificate.bound <= optimum + 1e-6 * max(abs(optimum), paid, 1.0)
+    assert certificate.dual <= 1e-12
+    assert certificate.cost == pytest.approx(optimum)
 
 
 @given(scenario=scenarios(has_limits=True))
 @settings(max_examples=25)
-def test_the_prices_of_the_optimum_prove_it(scenario: Scenario) -> None:
+def test_optimal_prices_certify_the_optimum(scenario: Scenario) -> None:
     """Strong duality: at the right prices the bound meets the cost."""
     day, limits = scenario.day(), Limits.of(scenario.network)
     best = central(day, limits)
     assume(best.status is RunStatus.CONVERGED)
-    found = certify(day, limits, best.setpoints, best.price_p, best.price_q).certificate
-    assert found.is_accepted, found
+    certificate = certify(day, limits, best.setpoints, best.price_p, best.price_q).certificate
+    assert certificate.is_accepted, certificate
 
 
 def test_sparse_rows_of_many_feeders_give_the_same_step(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -240,6 +240,6 @@ def test_sparse_rows_of_many_feeders_give_the_same_step(monkeypatch: pytest.Monk
     states = np.random.default_rng(1).normal(1.0, 2.0, (2, len(soft), day.interval_count))
     dense = NetworkStep(limits, day.buy, day.sell, soft, soft, 1e6).project(*states)
     monkeypatch.setattr("veilgrid.coordination.network_step.SPARSE_FROM", 1)
-    found = NetworkStep(limits, day.buy, day.sell, soft, soft, 1e6).project(*states)
+    sparse_step = NetworkStep(limits, day.buy, day.sell, soft, soft, 1e6).project(*states)
     assert dense.rent.any()
-    np.testing.assert_allclose(found[:2], dense[:2], atol=1e-8)
+    np.testing.assert_allclose(sparse_step[:2], dense[:2], atol=1e-8)

@@ -1,4 +1,4 @@
-"""The pass along a store's energy against a site's own rules and the general solver."""
+"""The storage kernel is checked against a site's constraints and the general QP solver."""
 
 import numpy as np
 from hypothesis import assume, event, given, settings
@@ -19,16 +19,16 @@ PRODUCERS = ("pv", "wind", "generator")
 
 @st.composite
 def sites(draw: st.DrawFn) -> Site:
-    """Draw a site with at most one store, up to two producers and often its own prices."""
+    """Draw a site with at most one storage device, up to two producers and often a contract."""
     horizon = draw(horizons(24))
     kinds = [*draw(st.lists(st.sampled_from(STORES), max_size=1))]
     kinds += draw(st.lists(st.sampled_from(PRODUCERS), max_size=2, unique=True))
-    own = [draw(devices(kind, horizon)) for kind in kinds]
-    assume(not any(list(device.unmet(horizon)) for device in own))
+    site_devices = [draw(devices(kind, horizon)) for kind in kinds]
+    assume(not any(list(device.unmet(horizon)) for device in site_devices))
     rng = np.random.default_rng(draw(st.integers(0, 2**32 - 1)))
     count = horizon.interval_count
     load = rng.uniform(0.0, 0.5, count)
-    site = Site.of("b1", 0, own, horizon, 1.0, load, 0.3 * load)
+    site = Site.of("b1", 0, site_devices, horizon, 1.0, load, 0.3 * load)
     if draw(st.booleans()):
         fees = rng.uniform(-5.0, 20.0, (2, count))
         fees[1] = np.maximum(fees[1], -fees[0])
@@ -37,17 +37,17 @@ def sites(draw: st.DrawFn) -> Site:
 
 
 def total(site: Site, x: np.ndarray, price: np.ndarray, penalty: float, near: np.ndarray) -> float:
-    """What set-points cost with payments and the distance from both targets, currency."""
+    """Return the proximal objective: device cost, payments and the penalty on both targets."""
     demand = np.array([site.demand_p(x), site.demand_q(x)])
     return float(site.cost(x) + (price * demand).sum() + penalty / 2 * ((demand - near) ** 2).sum())
 
 
 @given(site=sites(), seed=st.integers(0, 2**32 - 1), is_near=st.booleans())
 @settings(max_examples=80)
-def test_the_pass_keeps_a_sites_rules_and_costs_what_the_general_solver_finds(
+def test_the_kernel_is_feasible_and_matches_the_cost_of_the_general_solver(
     site: Site, seed: int, is_near: bool
 ) -> None:
-    """Rules to 1e-8 per-unit, cost to 1e-6 of what is paid; near a target powers agree too."""
+    """Constraints hold to 1e-8 per-unit, and the cost agrees to 1e-6 of the payments."""
     assume(len(site.linear) > 0)
     form = form_of(site)
     event(f"fits: {form is not None}")
@@ -59,18 +59,18 @@ def test_the_pass_keeps_a_sites_rules_and_costs_what_the_general_solver_finds(
     penalty = 10.0 ** rng.uniform(0.0, 3.0) if is_near else 0.0
     near = np.array([site.load_p, site.load_q]) + rng.uniform(-0.3, 0.3, (2, count))
     step = StorageStep([form], np.full((1, count), penalty), np.full((1, count), penalty))
-    found = step.answer(price[:1], price[1:], near[:1], near[1:])
-    event(f"answered: {found.is_feasible[0]}")
-    if not found.is_feasible[0]:
+    solution = step.answer(price[:1], price[1:], near[:1], near[1:])
+    event(f"answered: {solution.is_feasible[0]}")
+    if not solution.is_feasible[0]:
         return
-    x = found.setpoints[0]
+    x = solution.setpoints[0]
     activity = site.matrix @ x
     assert (activity >= site.row_lower - 1e-8).all()
     assert (activity <= site.row_upper + 1e-8).all()
     assert (site.lower <= x).all()
     assert (x <= site.upper).all()
-    np.testing.assert_allclose(found.demand_p[0], site.demand_p(x), atol=1e-8)
-    np.testing.assert_allclose(found.demand_q[0], site.demand_q(x), atol=1e-8)
+    np.testing.assert_allclose(solution.demand_p[0], site.demand_p(x), atol=1e-8)
+    np.testing.assert_allclose(solution.demand_q[0], site.demand_q(x), atol=1e-8)
     penalties = np.array([penalty])
     oracle = SiteStep([site], penalties, penalties).answer(price[:1], price[1:], near[:1], near[1:])
     size = float(np.abs(price).sum()) * max(float(np.abs(oracle.demand_p).max()), 0.01)
@@ -78,8 +78,8 @@ def test_the_pass_keeps_a_sites_rules_and_costs_what_the_general_solver_finds(
     assert abs(total(site, x, price, penalty, near) - least) <= 1e-6 * size
 
 
-def test_a_producer_below_the_price_gives_all_that_it_can() -> None:
-    """Costs curved by too little let rounding keep up to 0.7 per cent of its power back."""
+def test_a_producer_below_the_price_runs_at_full_power() -> None:
+    """With too little curvature, rounding errors withhold up to 0.7 per cent of the power."""
     horizon = Horizon(start="2026-03-01T00:00:00+01:00", interval_minutes=60, interval_count=4)
     rng, none, home = np.random.default_rng(0), np.zeros((1, 4)), BusId("home")
     for _ in range(300):
@@ -98,13 +98,13 @@ def test_a_producer_below_the_price_gives_all_that_it_can() -> None:
         load = np.full(4, rng.uniform(0.0, 0.05))
         form = form_of(Site.of("home", 0, [battery, oil], horizon, 1.0, load, 0.0 * load))
         assert form is not None
-        found = StorageStep([form], none, none).answer(price, none, none, none)
-        made = found.setpoints[0][form.produce[0] :][:4]
-        np.testing.assert_allclose(made, np.where(price[0] > cost, 0.1, 0.04), rtol=1e-7)
+        solution = StorageStep([form], none, none).answer(price, none, none, none)
+        generation = solution.setpoints[0][form.produce[0] :][:4]
+        np.testing.assert_allclose(generation, np.where(price[0] > cost, 0.1, 0.04), rtol=1e-7)
 
 
-def test_the_pass_is_exact_where_an_idle_battery_would_see_a_negative_marginal_price() -> None:
-    """A high target makes power worth less than nothing at rest, but not at the optimum."""
+def test_the_kernel_is_exact_where_an_idle_battery_would_see_a_negative_marginal_price() -> None:
+    """A high target makes the value of power negative at rest, but not at the optimum."""
     horizon = Horizon(start="2026-03-01T00:00:00+01:00", interval_minutes=60, interval_count=2)
     battery = Battery(
         name="battery",

@@ -1,4 +1,4 @@
-"""Intervals are equally long, whatever the clocks on the wall do meanwhile."""
+"""Intervals have equal length, also across daylight saving changes."""
 
 from datetime import UTC, datetime, timedelta
 
@@ -39,14 +39,14 @@ def test_local_times_are_equally_far_apart(zone: str, first: datetime, minutes: 
 )
 def test_a_day_ends_where_pandas_has_the_next_midnight(zone: str, day: str, count: int) -> None:
     horizon = Horizon(start=day, interval_minutes=15, interval_count=count, time_zone=zone)
-    own = pd.DatetimeIndex([*horizon.local_times(), horizon.local_time(count)])
+    times = pd.DatetimeIndex([*horizon.local_times(), horizon.local_time(count)])
     midnight = pd.Timestamp(day[:10])
     tomorrow = midnight + pd.Timedelta(days=1)
     expected = pd.date_range(midnight, tomorrow, freq="15min", tz=zone or "+02:00")
-    assert list(own) == list(expected)
+    assert list(times) == list(expected)
 
 
-def test_the_doubled_hour_is_told_apart_by_its_offset() -> None:
+def test_the_repeated_hour_is_distinguished_by_its_offset() -> None:
     horizon = Horizon(
         start="2025-10-26T00:00:00+02:00",
         interval_minutes=60,

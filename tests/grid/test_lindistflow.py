@@ -1,4 +1,4 @@
-"""LinDistFlow against sums written out bus by bus, and its limits against its state."""
+"""LinDistFlow is compared with explicit sums, and its constraint rows with its flows."""
 
 from dataclasses import replace
 
@@ -34,7 +34,7 @@ def test_voltages_are_the_drops_along_the_path(network: Network, seed: int) -> N
 
     def fed(bus: int) -> list[int]:
         below = [child for child in range(len(tree)) if tree.parent[child] == bus]
-        return [bus, *(each for child in below for each in fed(child))]
+        return [bus, *(descendant for child in below for descendant in fed(child))]
 
     for bus in range(len(tree)):
         squared, at = np.full(demand_p.shape[1], network.slack_voltage_pu**2), bus
@@ -70,7 +70,9 @@ def test_each_bus_keeps_its_own_limits_per_unit_of_nominal(network: Network, see
 
 
 @given(network=networks(has_limits=True), seed=st.integers(0, 2**32 - 1), data=st.data())
-def test_a_row_says_what_the_state_says(network: Network, seed: int, data: st.DataObject) -> None:
+def test_a_constraint_row_matches_the_excess_computed_from_flows(
+    network: Network, seed: int, data: st.DataObject
+) -> None:
     demand_p, demand_q = _demands(network, seed)
     rng = np.random.default_rng(seed)
     change = Correction(*(rng.uniform(0.0, 0.02, demand_p.shape) for _ in range(3)))
@@ -85,10 +87,10 @@ def test_a_row_says_what_the_state_says(network: Network, seed: int, data: st.Da
     bounds = bound - np.array([limits.narrowing(number, t) for t in range(3)])
     by_row = on_p @ demand_p + on_q @ demand_q - bounds
     np.testing.assert_allclose(by_row, excess[number], atol=1e-12)
-    # Some intervals on their own are told the same.
-    held = np.array([2, 0])
-    part = limits.excess(flows(network.tree, demand_p[:, held], demand_q[:, held]), held)
-    np.testing.assert_allclose(part, excess[:, held], atol=1e-12)
+    # A subset of the intervals gives the same result.
+    columns = np.array([2, 0])
+    part = limits.excess(flows(network.tree, demand_p[:, columns], demand_q[:, columns]), columns)
+    np.testing.assert_allclose(part, excess[:, columns], atol=1e-12)
     assert limits.describe(number)[1] != network.tree.root
 
 

@@ -1,4 +1,4 @@
-"""Radial networks: what is refused, and the index arrays of what is accepted."""
+"""Tests of the validation and the index arrays of radial networks."""
 
 import dataclasses
 
@@ -36,14 +36,14 @@ def _network(*pairs: tuple[str, str]) -> Network:
         ([("a", "b"), ("b", "b")], "both ends"),
     ],
 )
-def test_each_broken_rule_of_a_radial_network_is_found(pairs, problem) -> None:
+def test_each_topology_error_is_reported(pairs, problem) -> None:
     network = _network(*pairs)
     assert any(problem in finding.problem for finding in network.findings())
     with pytest.raises(InvariantError):
         _ = network.tree
 
 
-def test_a_substation_that_is_no_bus_is_found() -> None:
+def test_an_unknown_slack_bus_is_reported() -> None:
     network = dataclasses.replace(_network(("a", "b")), slack_bus=BusId("z"))
     assert [finding.where for finding in network.findings()] == ["slack_bus"]
 

@@ -1,4 +1,4 @@
-"""The three-phase power flow against pandapower, and plans that keep each phase's limits."""
+"""The three-phase power flow matches pandapower, and plans respect each phase's limits."""
 
 import warnings
 
@@ -96,7 +96,7 @@ def test_limits_are_tightened_until_every_phase_passes(scheme: str, scenario) ->
     assert 0.9 < max(used) <= 1.0
 
 
-def test_a_car_that_needs_most_of_the_room_gets_it() -> None:
+def test_a_car_that_needs_most_of_the_headroom_gets_it() -> None:
     plan = plan_day(street(cars(energy_kwh=14.5)), "exchange")
     assert plan.is_as_wanted
     assert plan.replans

@@ -1,4 +1,4 @@
-"""What contracts charge, against the tariff written out and against linear programs."""
+"""Contract charges are compared with explicit tariff formulas and an independent MILP."""
 
 from dataclasses import fields, replace
 
@@ -50,20 +50,22 @@ def test_contracts_are_read_as_they_were_written(scenario: Scenario, data: st.Da
     scenario = replace(scenario, contracts=data.draw(contracts(scenario)))
     for read in (Scenario.from_files(scenario.files()), Scenario.from_tables(scenario.tables())):
         assert len(read.contracts) == len(scenario.contracts)
-        for one, other in zip(scenario.contracts, read.contracts, strict=True):
-            for each in fields(one):
-                np.testing.assert_array_equal(getattr(one, each.name), getattr(other, each.name))
+        for contract, other in zip(scenario.contracts, read.contracts, strict=True):
+            for field in fields(contract):
+                np.testing.assert_array_equal(
+                    getattr(contract, field.name), getattr(other, field.name)
+                )
 
 
 @settings(max_examples=40)
 @given(scenario=scenarios(), data=st.data())
-def test_a_site_left_to_itself_pays_its_own_tariff_fees_and_peak(
+def test_an_uncontrolled_site_pays_its_own_tariff_fees_and_peak(
     scenario: Scenario, data: st.DataObject
 ) -> None:
-    own = data.draw(contracts(scenario))
-    day, plain = replace(scenario, contracts=own).day(), scenario.day()
+    site_contracts = data.draw(contracts(scenario))
+    day, plain = replace(scenario, contracts=site_contracts).day(), scenario.day()
     hours, base = scenario.horizon.hours, scenario.network.base_mva
-    for contract in own:
+    for contract in site_contracts:
         index = next(i for i, site in enumerate(day.sites) if site.name == contract.bus)
         site, before = day.sites[index], plain.sites[index]
         demand = before.demand_p(before.uncontrolled) * base
@@ -89,16 +91,16 @@ def _or_zero(prices: np.ndarray | None) -> np.ndarray | float:
     return 0.0 if prices is None else prices
 
 
-def test_a_contract_of_nobody_is_named_with_what_was_meant() -> None:
+def test_a_contract_for_an_unknown_bus_gets_a_suggestion() -> None:
     files = open_scenario("six-bus").files()
     files["contracts.csv"] = b"bus,import_fee,peak_price\nmil,20,\nfarm,-5,-1\n"
     files["buy.csv"] = b"interval,mill\n0,abc\n"
     with pytest.raises(ScenarioError) as caught:
         Scenario.from_files(files)
-    found = {finding.where: finding for finding in caught.value.findings}
-    assert found["contracts.csv row 2, column bus"].advice == "did you mean mill?"
-    assert found["contracts.csv row 3, column peak_price"].problem == "is -1, must be >= 0"
-    assert "buy.csv row 2, column mill" in found
+    by_location = {finding.where: finding for finding in caught.value.findings}
+    assert by_location["contracts.csv row 2, column bus"].advice == "did you mean mill?"
+    assert by_location["contracts.csv row 3, column peak_price"].problem == "is -1, must be >= 0"
+    assert "buy.csv row 2, column mill" in by_location
 
 
 def test_prices_per_kilowatt_and_powers_in_kilowatt_are_noticed() -> None:
@@ -116,12 +118,12 @@ def test_prices_per_kilowatt_and_powers_in_kilowatt_are_noticed() -> None:
 
 
 def _least_cost(scenario: Scenario) -> float:
-    """Solve the day as a program written down from the tables alone, site by site.
+    """Solve the day as a MILP that is built directly from the tables.
 
-    A meter takes or gives and a battery charges or discharges, never both in an interval.
+    In each interval, a meter imports or exports and a battery charges or discharges.
     """
     hours, count = scenario.horizon.hours, scenario.horizon.interval_count
-    own = {contract.bus: contract for contract in scenario.contracts}
+    by_bus = {contract.bus: contract for contract in scenario.contracts}
     model = _Program()
     exchange = {(sign, t): model.variable(0.0) for sign in (1, -1) for t in range(count)}
     for t in range(count):
@@ -131,35 +133,37 @@ def _least_cost(scenario: Scenario) -> float:
         {exchange[1, t]: 1.0, exchange[-1, t]: -1.0} for t in range(count)
     ]
     for bus, load in zip(scenario.network.buses, scenario.load_p_mw, strict=True):
-        contract = own.get(bus.name, Contract(bus=bus.name))
+        contract = by_bus.get(bus.name, Contract(bus=bus.name))
         buy = scenario.buy if contract.buy is None else contract.buy
         sell = scenario.sell if contract.sell is None else contract.sell
         peak = model.variable(contract.peak_price)
-        devices = [one for one in scenario.devices if one.bus == bus.name]
-        stores = {one.name: one.energy_initial_mwh for one in devices if one.kind == "battery"}
+        devices = [device for device in scenario.devices if device.bus == bus.name]
+        stores = {
+            device.name: device.energy_initial_mwh for device in devices if device.kind == "battery"
+        }
         energy: dict[str, dict[int, float]] = {name: {} for name in stores}
         for t in range(count):
-            more = hours * (buy[t] - scenario.buy[t] + _at(contract.import_fee, t))
-            less = hours * (scenario.sell[t] - sell[t] + _at(contract.export_fee, t))
-            taken, given_ = model.variable(more), model.variable(less)
-            model.either(taken, given_)
-            meter = {taken: 1.0, given_: -1.0}
-            balance[t] |= {taken: -1.0, given_: 1.0}
-            model.row({peak: 1.0, taken: -1.0}, -contract.peak_reached_mw, np.inf)
-            for one in devices:
-                if one.kind == "pv":
-                    meter[model.variable(hours * one.cost_linear, one.available_mw[t])] = 1.0
+            import_cost = hours * (buy[t] - scenario.buy[t] + _at(contract.import_fee, t))
+            export_cost = hours * (scenario.sell[t] - sell[t] + _at(contract.export_fee, t))
+            imported, exported = model.variable(import_cost), model.variable(export_cost)
+            model.either(imported, exported)
+            meter = {imported: 1.0, exported: -1.0}
+            balance[t] |= {imported: -1.0, exported: 1.0}
+            model.row({peak: 1.0, imported: -1.0}, -contract.peak_reached_mw, np.inf)
+            for device in devices:
+                if device.kind == "pv":
+                    meter[model.variable(hours * device.cost_linear, device.available_mw[t])] = 1.0
                     continue
-                charge = model.variable(0.0, one.charge_max_mw)
-                discharge = model.variable(hours * one.cost_linear, one.discharge_max_mw)
+                charge = model.variable(0.0, device.charge_max_mw)
+                discharge = model.variable(hours * device.cost_linear, device.discharge_max_mw)
                 model.either(charge, discharge)
                 meter |= {charge: -1.0, discharge: 1.0}
-                held = energy[one.name]
-                held |= {charge: hours * one.charge_efficiency}
-                held |= {discharge: -hours / one.discharge_efficiency}
-                low = one.energy_final_min_mwh if t == count - 1 else 0.0
-                start = stores[one.name]
-                model.row(dict(held), low - start, one.energy_max_mwh - start)
+                energy_terms = energy[device.name]
+                energy_terms |= {charge: hours * device.charge_efficiency}
+                energy_terms |= {discharge: -hours / device.discharge_efficiency}
+                low = device.energy_final_min_mwh if t == count - 1 else 0.0
+                start = stores[device.name]
+                model.row(dict(energy_terms), low - start, device.energy_max_mwh - start)
             model.row(meter, load[t], load[t])
     for row in balance:
         model.row(row, 0.0, 0.0)
@@ -167,7 +171,7 @@ def _least_cost(scenario: Scenario) -> float:
 
 
 class _Program:
-    """A mixed-integer program that grows by variables and rows; powers are below 0.1 MW."""
+    """A builder for a mixed-integer program whose powers are below 0.1 MW."""
 
     def __init__(self) -> None:
         self.binaries: list[int] = []
@@ -183,10 +187,10 @@ class _Program:
     def row(self, terms: dict[int, float], low: float, high: float) -> None:
         self.rows.append((terms, low, high))
 
-    def either(self, one: int, other: int) -> None:
+    def either(self, first: int, other: int) -> None:
         choice = self.variable(0.0, 1.0)
         self.binaries.append(choice)
-        self.row({one: 1.0, choice: -0.1}, -np.inf, 0.0)
+        self.row({first: 1.0, choice: -0.1}, -np.inf, 0.0)
         self.row({other: 1.0, choice: 0.1}, -np.inf, 0.1)
 
     def solve(self) -> float:
@@ -194,14 +198,14 @@ class _Program:
         for place, (terms, _, _) in enumerate(self.rows):
             matrix[place, list(terms)] = list(terms.values())
         _, low, high = zip(*self.rows, strict=True)
-        found = milp(
+        result = milp(
             self.cost,
             constraints=LinearConstraint(matrix, low, high),
             bounds=Bounds(0.0, self.high),
             integrality=np.isin(np.arange(len(self.cost)), self.binaries),
         )
-        assert found.success, found.message
-        return float(found.fun)
+        assert result.success, result.message
+        return float(result.fun)
 
 
 def _at(prices: np.ndarray | None, interval: int) -> float:
@@ -209,7 +213,7 @@ def _at(prices: np.ndarray | None, interval: int) -> float:
 
 
 def _neighbours(seed: int) -> Scenario:
-    """Three homes with panels and batteries, each with a contract of its own."""
+    """Build three homes with PV, batteries and individual contracts."""
     rng, count = np.random.default_rng(seed), 8
     names = [BusId(name) for name in ("street", "one", "two", "three")]
     buy = rng.integers(60, 200, count).astype(float)
@@ -267,7 +271,7 @@ def _neighbours(seed: int) -> Scenario:
 
 
 @pytest.mark.parametrize("seed", range(12))
-def test_the_least_cost_with_contracts_is_that_of_a_program_of_its_own(seed: int) -> None:
+def test_the_optimum_with_contracts_matches_an_independent_milp(seed: int) -> None:
     scenario = _neighbours(seed)
     plan = plan_day(scenario, "exchange" if seed % 2 else "central")
     assert plan.is_as_wanted
@@ -276,8 +280,8 @@ def test_the_least_cost_with_contracts_is_that_of_a_program_of_its_own(seed: int
 
 
 @pytest.mark.parametrize("seed", range(12))
-def test_where_selling_is_dearer_than_buying_a_meter_still_has_a_least_cost(seed: int) -> None:
-    """Own tariffs with a credit on feed-in; prices below zero among them."""
+def test_a_selling_price_above_the_buying_price_has_a_bounded_optimum(seed: int) -> None:
+    """A site's tariff has a feed-in credit, and some prices are negative."""
     scenario, rng = _neighbours(seed), np.random.default_rng(seed)
     buy = scenario.buy - 100.0
     credit = rng.integers(0, 90, len(buy)).astype(float)

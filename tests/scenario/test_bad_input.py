@@ -1,4 +1,4 @@
-"""Broken scenario folders: tests/cases/<name>/ describes each; a new case needs no code.
+"""Invalid scenario folders. Each folder in tests/cases is one case and needs no code.
 
 ``edits.json`` lists edits of the bundled six-bus scenario, carried out in order; files that stand
 beside it replace those of the scenario. An edit has a ``file`` and one of
@@ -11,9 +11,9 @@ beside it replace those of the scenario. An edit has a ``file`` and one of
 - ``drop``: a column to leave out; ``rename``: [old, new] column
 - ``scale``: a factor, with ``columns`` (absent = all but the first)
 
-``expected.json`` lists the findings: ``where`` in full, a piece of ``problem`` and, if given, of
-``advice``. No others may be found. What is only unusual has ``expected-remarks.json`` instead, in
-the same form: such a folder is read.
+``expected.json`` lists the validation errors: ``where`` in full, a part of ``problem`` and
+optionally a part of ``advice``. No other errors may occur. A case that is unusual but valid has
+``expected-remarks.json`` instead, which lists its warnings in the same form.
 """
 
 import csv
@@ -36,8 +36,8 @@ def _base() -> dict[str, bytes]:
     return {file.name: file.read_bytes() for file in folder.iterdir()}
 
 
-def _edited(contents: bytes, edit: dict) -> bytes:
-    """Carry out one edit on the contents of a file."""
+def _apply_edit(contents: bytes, edit: dict) -> bytes:
+    """Apply one edit to the contents of a file."""
     if "text" in edit:
         return edit["text"].encode()
     if "hex" in edit:
@@ -88,12 +88,12 @@ def folder_of(case: Path) -> dict[str, bytes]:
         if edit.get("remove"):
             del files[edit["file"]]
         else:
-            files[edit["file"]] = _edited(files.get(edit["file"], b""), edit)
+            files[edit["file"]] = _apply_edit(files.get(edit["file"], b""), edit)
     return files
 
 
 @pytest.mark.parametrize("case", sorted(CASES.iterdir()), ids=lambda case: case.name)
-def test_every_fault_of_a_folder_is_found_and_named(case: Path) -> None:
+def test_every_error_of_a_folder_is_reported_with_its_location(case: Path) -> None:
     expected = next(case / name for name in EXPECTED if (case / name).exists())
     if expected.name == "expected.json":
         with pytest.raises(ScenarioError) as caught:
@@ -101,16 +101,16 @@ def test_every_fault_of_a_folder_is_found_and_named(case: Path) -> None:
         findings = caught.value.findings
     else:
         findings = Scenario.from_files(folder_of(case)).remarks
-    found = {finding.where: finding for finding in findings}
+    by_location = {finding.where: finding for finding in findings}
     entries = json.loads(expected.read_text())
     assert sorted(finding.where for finding in findings) == sorted(e["where"] for e in entries)
     for entry in entries:
-        finding = found[entry["where"]]
+        finding = by_location[entry["where"]]
         assert entry["problem"] in finding.problem
         assert entry.get("advice", "") in finding.advice
 
 
-def test_the_base_of_the_cases_is_sound() -> None:
+def test_the_base_scenario_of_the_cases_is_valid() -> None:
     assert Scenario.from_files(_base()).remarks == ()
 
 

@@ -1,4 +1,4 @@
-"""Cables and transformers by name, in Ohm and per-unit are the same network."""
+"""Branches given by type, in Ohm or in per-unit describe the same network."""
 
 import math
 
@@ -31,21 +31,21 @@ def test_types_are_those_of_pandapower() -> None:
     net = pandapower.create_empty_network()
     lines = pandapower.available_std_types(net, "line")
     transformers = pandapower.available_std_types(net, "trafo")
-    for name, own in LINE_TYPES.items():
+    for name, ours in LINE_TYPES.items():
         theirs = lines.loc[name]
-        assert (own.r_ohm_per_km, own.x_ohm_per_km) == (theirs.r_ohm_per_km, theirs.x_ohm_per_km)
-        assert own.c_nf_per_km == theirs.c_nf_per_km
-        assert own.max_a == pytest.approx(1e3 * theirs.max_i_ka)
-    for name, own in TRANSFORMER_TYPES.items():
+        assert (ours.r_ohm_per_km, ours.x_ohm_per_km) == (theirs.r_ohm_per_km, theirs.x_ohm_per_km)
+        assert ours.c_nf_per_km == theirs.c_nf_per_km
+        assert ours.max_a == pytest.approx(1e3 * theirs.max_i_ka)
+    for name, ours in TRANSFORMER_TYPES.items():
         theirs = transformers.loc[name]
-        assert (own.rating_mva, own.high_kv) == (theirs.sn_mva, theirs.vn_hv_kv)
-        assert (own.low_kv, own.vk_percent) == (theirs.vn_lv_kv, theirs.vk_percent)
-        assert own.vkr_percent == theirs.vkr_percent
+        assert (ours.rating_mva, ours.high_kv) == (theirs.sn_mva, theirs.vn_hv_kv)
+        assert (ours.low_kv, ours.vk_percent) == (theirs.vn_lv_kv, theirs.vk_percent)
+        assert ours.vkr_percent == theirs.vkr_percent
 
 
 def test_voltages_behind_a_transformer_and_a_cable_are_pandapowers() -> None:
     pandapower = pytest.importorskip("pandapower")
-    own = _scenario(
+    scenario = _scenario(
         "from_bus,to_bus,type,length_km\ngrid,station,0.4 MVA 20/0.4 kV,\n"
         "station,home,NAYY 4x150 SE,0.3\n"
     )
@@ -57,12 +57,12 @@ def test_voltages_behind_a_transformer_and_a_cable_are_pandapowers() -> None:
     net.trafo.loc[:, ["pfe_kw", "i0_percent"]] = 0.0
     pandapower.create_load(net, home, 0.03, 0.03 * math.tan(math.acos(0.95)))
     pandapower.runpp(net, numba=False)
-    base = own.network.base_mva
-    state = ac_flow(own.network.tree, own.load_p_mw / base, own.load_q_mvar / base)
+    base = scenario.network.base_mva
+    state = ac_flow(scenario.network.tree, scenario.load_p_mw / base, scenario.load_q_mvar / base)
     assert state.magnitude[:, 0] == pytest.approx(net.res_bus.vm_pu.to_numpy(), abs=1e-6)
-    # Written without types, a bus that says nothing still has base_kv, whatever its neighbour has.
-    for one in (own, Scenario.from_files(own.files())):
-        assert [bus.nominal_kv for bus in one.network.buses] == [20.0, None, None]
+    # After writing without types, a bus without a nominal voltage still gets base_kv.
+    for copy in (scenario, Scenario.from_files(scenario.files())):
+        assert [bus.nominal_kv for bus in copy.network.buses] == [20.0, None, None]
 
 
 @pytest.mark.parametrize(

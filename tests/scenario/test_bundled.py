@@ -1,4 +1,4 @@
-"""The bundled scenarios are what scenarios/README.md claims, and can be made again."""
+"""The bundled scenarios match scenarios/README.md and can be regenerated."""
 
 import importlib.util
 import json
@@ -57,7 +57,9 @@ def test_uncontrolled_operation_of_the_default_day_breaks_the_upper_voltage_limi
 
 def test_the_upper_voltage_limit_is_broken_uncontrolled_on_about_half_of_the_days() -> None:
     scenarios = [open_scenario(name) for name in DAYS]
-    checks = [electrical_check(each.network, *_uncontrolled(each)) for each in scenarios]
+    checks = [
+        electrical_check(scenario.network, *_uncontrolled(scenario)) for scenario in scenarios
+    ]
     assert 5 <= sum(not check.passed for check in checks) <= 9
 
 
@@ -80,7 +82,7 @@ def test_the_six_bus_case_has_every_kind_of_device() -> None:
 
 @pytest.fixture(scope="module")
 def tool() -> ModuleType:
-    """The program that cuts the bundled days."""
+    """Load the tool that generates the bundled days."""
     spec = importlib.util.spec_from_file_location("cut_simbench", TOOL)
     assert spec is not None
     assert spec.loader is not None
@@ -92,12 +94,12 @@ def tool() -> ModuleType:
 
 @pytest.fixture(scope="module")
 def grid(tool: ModuleType) -> SimbenchGrid:
-    """Read once: it takes seconds."""
+    """Read the SimBench grid once, since that takes seconds."""
     return tool.open_cut()
 
 
 @pytest.mark.slow
-def test_the_bundled_days_are_what_the_tool_cuts_today(tool: ModuleType, grid) -> None:
+def test_the_tool_reproduces_the_bundled_days(tool: ModuleType, grid) -> None:
     assert [f"simbench-rural-{day}" for day in sorted(tool.days())] == DAYS
     for name in (BUNDLED_DAY, DAYS[-1]):
         day = date.fromisoformat(name.removeprefix("simbench-rural-"))
@@ -106,7 +108,7 @@ def test_the_bundled_days_are_what_the_tool_cuts_today(tool: ModuleType, grid) -
 
 
 @pytest.mark.slow
-def test_the_bundled_street_is_what_the_tool_cuts_today(tool: ModuleType) -> None:
+def test_the_tool_reproduces_the_bundled_street(tool: ModuleType) -> None:
     files = tool.cut_street(open_simbench(tool.STREET_CODE))
     assert files == {file.name: file.read_bytes() for file in BUNDLED["street"].iterdir()}
 
@@ -119,13 +121,13 @@ def test_a_range_of_days_includes_both_ends() -> None:
 
 @pytest.mark.slow
 def test_a_simbench_grid_is_imported_for_any_days_of_its_year(grid: SimbenchGrid) -> None:
-    two = from_simbench(grid, "2016-12-30", day_count=2)
-    assert two.horizon.interval_count == 192
-    one = from_simbench(grid, "2016-12-31")
-    np.testing.assert_array_equal(two.load_p_mw[:, 96:], one.load_p_mw)
-    assert one.horizon.start == "2016-12-31T00:00:00+01:00"
-    assert len(one.network.buses) == 61
-    assert one.network.voltage_max_pu == 1.055
+    two_days = from_simbench(grid, "2016-12-30", day_count=2)
+    assert two_days.horizon.interval_count == 192
+    one_day = from_simbench(grid, "2016-12-31")
+    np.testing.assert_array_equal(two_days.load_p_mw[:, 96:], one_day.load_p_mw)
+    assert one_day.horizon.start == "2016-12-31T00:00:00+01:00"
+    assert len(one_day.network.buses) == 61
+    assert one_day.network.voltage_max_pu == 1.055
     for wrong, count in (("2015-01-01", 1), ("2016-12-31", 2)):
         with pytest.raises(ScenarioError, match=wrong):
             from_simbench(grid, wrong, day_count=count)
@@ -143,7 +145,7 @@ def test_simbench_days_follow_the_clocks_of_the_time_column(grid: SimbenchGrid) 
 
 
 @pytest.mark.slow
-def test_the_verb_imports_a_simbench_day(grid: SimbenchGrid, tmp_path, monkeypatch) -> None:
+def test_the_import_command_reads_a_simbench_day(grid: SimbenchGrid, tmp_path, monkeypatch) -> None:
     monkeypatch.setattr(import_, "open_simbench", lambda _code: grid)  # Already read once.
     out = tmp_path / "day"
     arguments = ["simbench", grid.code, "--day", "2016-06-15", "--out", str(out), "--json"]
@@ -158,6 +160,6 @@ def test_the_verb_imports_a_simbench_day(grid: SimbenchGrid, tmp_path, monkeypat
 
 
 @pytest.mark.slow
-def test_a_mistyped_simbench_code_is_answered_with_the_one_that_was_meant() -> None:
+def test_a_mistyped_simbench_code_gets_a_suggestion() -> None:
     with pytest.raises(ScenarioError, match="did you mean 1-MV-rural--2-sw"):
         open_simbench("1-MV-rurl--2-sw")

@@ -161,7 +161,7 @@ def test_an_unrecognised_header_shows_the_setting() -> None:
 
 
 @pytest.mark.parametrize("fault", ["{t},n/a", "{t},1,2,3", "{t}", "soon,1", "{t},1\n{t},2", ""])
-def test_faults_count_only_on_the_planned_day(fault: str) -> None:
+def test_errors_count_only_on_the_planned_day(fault: str) -> None:
     text = "time,home\n" + rows("{t:%F %R},{v:.2f}", np.ones(24))
     before, during = "2026-05-03 12:00", "2026-05-04 12:00"
     other_day = text.replace(f"{before},0.00", fault.format(t=before))
@@ -288,10 +288,10 @@ def test_forecasts_give_the_available_power(kind: str) -> None:
     np.testing.assert_allclose(1000 * scenario.devices[0].available_mw, SUN_KW)
 
 
-@pytest.mark.parametrize("kept", [slice(0, 10), slice(4, None)])
-def test_a_forecast_that_is_cut_off_in_daylight_is_rejected(kept: slice) -> None:
+@pytest.mark.parametrize("span", [slice(0, 10), slice(4, None)])
+def test_a_forecast_that_is_cut_off_in_daylight_is_rejected(span: slice) -> None:
     with pytest.raises(ScenarioError, match="available_w"):
-        read(available_w__csv="time,roof\n" + "\n".join(DAYLIGHT[kept]), devices__csv=ROOF)
+        read(available_w__csv="time,roof\n" + "\n".join(DAYLIGHT[span]), devices__csv=ROOF)
 
 
 def test_deeply_nested_json_is_rejected() -> None:
@@ -384,7 +384,7 @@ def test_watts_in_a_file_of_kilowatts_get_advice_about_its_name() -> None:
         read(devices__csv=ROOF, available_kw__csv="roof\n5000\n")
 
 
-def test_the_advice_on_a_window_tells_times_from_interval_numbers() -> None:
+def test_the_advice_on_a_window_distinguishes_times_from_interval_numbers() -> None:
     head = "device,bus,kind,charge_max_kw,energy_required_kwh,window_start,window_end\n"
     with pytest.raises(ScenarioError, match="counts intervals, not hours"):
         read(devices__csv=head + "car,home,ev_charger,7,9,18:30,22:00\n")

@@ -1,4 +1,4 @@
-"""The page on tables and files says what the code does."""
+"""The documentation of the scenario format matches the code."""
 
 import re
 from pathlib import Path

@@ -1,4 +1,4 @@
-"""No broken folder, however broken, gets anything but findings out of the reader."""
+"""Any invalid folder gives validation errors and never another exception."""
 
 import math
 
@@ -73,7 +73,7 @@ def _mutations(draw: st.DrawFn) -> dict[str, bytes]:
 @example(files={**FILES, "tariff.csv": b'interval,buy,sell\n"' + b"x" * 200_000})
 @example(files={**FILES, "buses.csv": b"bus,kind\n"})
 @example(files={**FILES, "branches.csv": b"from_bus,to_bus,r_pu,x_pu,rating_mva\n"})
-def test_a_broken_folder_gives_findings_and_nothing_else(files: dict[str, bytes]) -> None:
+def test_a_corrupted_folder_gives_only_validation_errors(files: dict[str, bytes]) -> None:
     outcome = _outcome(files)
     if isinstance(outcome, Scenario):
         day = outcome.day()
@@ -85,6 +85,6 @@ def test_a_broken_folder_gives_findings_and_nothing_else(files: dict[str, bytes]
 
 @settings(max_examples=100)
 @given(name=st.sampled_from(sorted(FILES)), contents=st.binary(max_size=200))
-def test_random_bytes_give_findings(name: str, contents: bytes) -> None:
+def test_random_bytes_give_validation_errors(name: str, contents: bytes) -> None:
     outcome = _outcome({**FILES, name: contents})
     assert isinstance(outcome, Scenario) or any(f.where.startswith(name) for f in outcome)

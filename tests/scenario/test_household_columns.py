@@ -1,4 +1,4 @@
-"""The columns and files of household rules: what they mean, what is reported, what is rejected."""
+"""Tests of the meaning, warnings and errors of the household columns and files."""
 
 import numpy as np
 import pytest
@@ -21,10 +21,10 @@ DRYER = {"device": "dryer", "kind": "flexible_load", "p_max_kw": 2, "energy_requ
 SUN = series(roof=[8.0] * 24)
 
 
-def drawn_kw(scenario: Scenario, *devices: str) -> np.ndarray:
+def consumption_kw(scenario: Scenario, *devices: str) -> np.ndarray:
     table = plan_day(scenario, "central").tables()["devices"]
-    own = table[table["device"].isin(devices)]
-    return -1e3 * own.groupby("interval")["p_mw"].sum().to_numpy()
+    rows = table[table["device"].isin(devices)]
+    return -1e3 * rows.groupby("interval")["p_mw"].sum().to_numpy()
 
 
 def warnings_of(scenario: Scenario) -> str:
@@ -33,7 +33,7 @@ def warnings_of(scenario: Scenario) -> str:
 
 def test_a_window_of_times_holds_every_night_and_the_cut_is_reported() -> None:
     scenario = home([CAR | NIGHT], 72)
-    sums = np.add.reduceat(drawn_kw(scenario, "car"), [0, 7, 18, 31, 42, 55, 66])
+    sums = np.add.reduceat(consumption_kw(scenario, "car"), [0, 7, 18, 31, 42, 55, 66])
     np.testing.assert_allclose(sums, [7, 0, 13, 0, 13, 0, 6], atol=1e-4)
     assert "cuts the daily window of car" in warnings_of(scenario)
 
@@ -46,18 +46,18 @@ def test_a_daily_window_follows_the_wall_clock_across_its_change() -> None:
 
 def test_a_window_of_interval_numbers_holds_once_and_says_so() -> None:
     scenario = home([CAR | {"window_start": 17, "window_end": 24}], 48)
-    assert drawn_kw(scenario, "car").sum() == pytest.approx(13, abs=1e-4)
+    assert consumption_kw(scenario, "car").sum() == pytest.approx(13, abs=1e-4)
     assert "holds only once" in warnings_of(scenario)
 
 
 def test_an_appliance_runs_once_in_the_larger_part_of_a_cut_window() -> None:
-    power = drawn_kw(home([DRYER | NIGHT | {"min_run_minutes": 90}]), "dryer")
+    power = consumption_kw(home([DRYER | NIGHT | {"min_run_minutes": 90}]), "dryer")
     np.testing.assert_allclose(power, [1.5, 1.5] + [0.0] * 22, atol=1e-5)
 
 
 def test_a_lone_inverter_beside_pv_and_a_battery_limits_both() -> None:
     scenario = home([ROOF, BATTERY, INVERTER], available_kw=SUN)
-    assert drawn_kw(scenario, "roof", "battery").min() == pytest.approx(-3.0, abs=1e-5)
+    assert consumption_kw(scenario, "roof", "battery").min() == pytest.approx(-3.0, abs=1e-5)
     assert "hybrid inverter of roof, battery" in warnings_of(scenario)
 
 
@@ -73,14 +73,14 @@ def test_a_charger_that_can_discharge_is_a_battery_with_a_window() -> None:
     (car,) = home([CAR | cells | stated]).devices
     assert (car.kind, car.energy_final_min_mwh) == ("battery", pytest.approx(0.043))
     unknown = home([CAR | cells])
-    assert np.cumsum(drawn_kw(unknown, "car")).min() > -1e-5
+    assert np.cumsum(consumption_kw(unknown, "car")).min() > -1e-5
     assert "only what it has charged" in warnings_of(unknown)
 
 
 def test_an_import_limit_is_divided_among_the_phases() -> None:
     car = CAR | {"phase": "b", "window_start": 0, "window_end": 7}
     scenario = home([car], contracts="bus,import_max_kw\nhome,12\n")
-    assert drawn_kw(scenario, "car").max() == pytest.approx(4.0 - 0.5 / 3.0, abs=1e-5)
+    assert consumption_kw(scenario, "car").max() == pytest.approx(4.0 - 0.5 / 3.0, abs=1e-5)
     assert "a third of it" in warnings_of(scenario)
 
 
@@ -120,7 +120,7 @@ def test_rules_survive_writing_and_reading_and_the_fallback_keeps_them(rule: str
         for part in ("lower", "upper", "least", "row_lower", "row_upper"):
             np.testing.assert_array_equal(getattr(other, part), getattr(site, part))
         assert (other.matrix != site.matrix).nnz == 0
-    if rule != "limits by interval":  # Nobody curtails for a connection limit without a plan.
+    if rule != "limits by interval":  # Uncontrolled devices ignore connection limits.
         activity = site.matrix @ site.uncontrolled
         assert (site.row_lower - 1e-9 <= activity).all()
         assert (activity <= site.row_upper + 1e-9).all()

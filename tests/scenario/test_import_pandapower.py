@@ -30,22 +30,22 @@ with warnings.catch_warnings():
 CHOICES = ImportChoices(name="net")
 
 
-def _line(net, start: int, end: int, *, km: float = 2.0, parallel: int = 1, **more) -> int:
+def _line(net, start: int, end: int, *, km: float = 2.0, parallel: int = 1, **options) -> int:
     return pp.create_line_from_parameters(
-        net, start, end, km, 0.3, 0.35, 200.0, max_i_ka=0.3, parallel=parallel, **more
+        net, start, end, km, 0.3, 0.35, 200.0, max_i_ka=0.3, parallel=parallel, **options
     )
 
 
-def _trafo(net, hv: int, lv: int, **more) -> int:
+def _trafo(net, hv: int, lv: int, **options) -> int:
     figures = {
         **{"sn_mva": 25.0, "vn_hv_kv": 110.0, "vn_lv_kv": 20.0, "vkr_percent": 0.4},
         **{"vk_percent": 12.0, "pfe_kw": 0.0, "i0_percent": 0.0, "shift_degree": 150.0},
     }
-    return pp.create_transformer_from_parameters(net, hv, lv, **figures, **more)
+    return pp.create_transformer_from_parameters(net, hv, lv, **figures, **options)
 
 
 def _net():
-    """110/20 kV substation with two busbars, two feeders, an open tie and all that hangs on it."""
+    """Build a 110/20 kV substation with two busbars, two feeders, an open tie and loads."""
     net = pp.create_empty_network(f_hz=50.0)
     hv = pp.create_bus(net, 110.0, name="hv")
     bar = [pp.create_bus(net, 20.0, name=f"bar {k}") for k in range(2)]
@@ -74,7 +74,7 @@ def _net():
     return net
 
 
-def _solved(net):
+def _pandapower_voltages(net):
     with warnings.catch_warnings():
         warnings.simplefilter("ignore")
         pp.runpp(net)
@@ -82,7 +82,7 @@ def _solved(net):
 
 
 def _magnitudes(scenario: Scenario) -> dict[str, list[float]]:
-    """Voltages by bus and interval, per-unit of nominal, if nobody plans."""
+    """Return the uncontrolled voltages by bus and interval, in per-unit of nominal."""
     day = scenario.day()
     state = ac_flow(scenario.network.tree, *day.demands(day.uncontrolled))
     names = [str(bus.name) for bus in scenario.network.buses]
@@ -96,11 +96,11 @@ LV_TRAFO = {
 }
 
 
-def _local(net, side: str, position: int, **more) -> int:
-    """Hang a village at 0.4 kV on bus 1."""
+def _local(net, side: str, position: int, **options) -> int:
+    """Connect a 0.4 kV village to bus 1."""
     lv = pp.create_bus(net, 0.4, name=f"lv {len(net.bus)}")
     tap = {"tap_side": side, "tap_pos": position}
-    pp.create_transformer_from_parameters(net, 4, lv, **LV_TRAFO, **tap, **more)
+    pp.create_transformer_from_parameters(net, 4, lv, **LV_TRAFO, **tap, **options)
     pp.create_load(net, lv, p_mw=0.2, q_mvar=0.05)
     return lv
 
@@ -163,7 +163,7 @@ ELEMENTS = {
 
 
 @pytest.mark.parametrize("element", ELEMENTS)
-def test_at_every_bus_and_in_intervals_that_differ_the_voltage_is_pandapowers(element) -> None:
+def test_voltages_match_pandapower_at_every_bus_and_interval(element) -> None:
     net = _net()
     ELEMENTS[element](net)
     rated, scales = net.load.p_mw.copy(), [0.2, 1.0, 1.7]
@@ -172,12 +172,12 @@ def test_at_every_bus_and_in_intervals_that_differ_the_voltage_is_pandapowers(el
     scenario = from_pandapower(
         net, dataclasses.replace(CHOICES, profiles=profiles, horizon=horizon)
     )
-    found, seen = _magnitudes(scenario), 0
+    voltages, seen = _magnitudes(scenario), 0
     for interval, scale in enumerate(scales):
         net.load["p_mw"] = rated * scale
-        for index, expected in _solved(net).items():
-            if net.bus.name[index] in found:
-                assert found[net.bus.name[index]][interval] == pytest.approx(expected, abs=1e-7)
+        for index, expected in _pandapower_voltages(net).items():
+            if net.bus.name[index] in voltages:
+                assert voltages[net.bus.name[index]][interval] == pytest.approx(expected, abs=1e-7)
                 seen += 1
     assert seen >= 6 * len(scales)
 
@@ -204,14 +204,14 @@ DEPENDENT = {
 
 
 @pytest.mark.parametrize("element", DEPENDENT)
-def test_what_depends_on_the_voltage_is_taken_as_it_is_in_the_net(element) -> None:
+def test_voltage_dependent_elements_are_fixed_at_the_power_flow_of_the_net(element) -> None:
     net = _net()
     DEPENDENT[element](net)
     scenario = from_pandapower(net, CHOICES)
-    found, expected = _magnitudes(scenario), _solved(net)
+    voltages, expected = _magnitudes(scenario), _pandapower_voltages(net)
     for index, name in net.bus.name.items():
-        if name in found:
-            assert found[name][0] == pytest.approx(expected[index], abs=1e-7)
+        if name in voltages:
+            assert voltages[name][0] == pytest.approx(expected[index], abs=1e-7)
     assert any(
         "table" in remark.where and "tariff" not in remark.where for remark in scenario.remarks
     )
@@ -229,21 +229,21 @@ SHIPPED = (
 
 
 @pytest.mark.parametrize("name", SHIPPED)
-def test_nets_that_pandapower_ships_have_its_voltages(name) -> None:
+def test_voltages_match_pandapower_on_its_example_networks(name) -> None:
     with warnings.catch_warnings():
         warnings.simplefilter("ignore")
         net = getattr(pp.networks, name)()
     net.bus["name"] = [f"bus {index}" for index in net.bus.index]
-    found = {}
+    voltages = {}
     for scenario in all_from_pandapower(net, CHOICES):
-        found |= _magnitudes(scenario)
-    expected = _solved(net).dropna()
+        voltages |= _magnitudes(scenario)
+    expected = _pandapower_voltages(net).dropna()
     errors = [
-        abs(found[f"bus {index}"][0] - voltage)
+        abs(voltages[f"bus {index}"][0] - voltage)
         for index, voltage in expected.items()
-        if f"bus {index}" in found
+        if f"bus {index}" in voltages
     ]
-    assert len(errors) >= 0.4 * len(expected)  # Buses of one busbar are one bus.
+    assert len(errors) >= 0.4 * len(expected)  # Buses of one busbar are merged.
     assert max(errors) < 1e-4
 
 
@@ -253,14 +253,14 @@ def test_ratings_parallel_lines_and_transformers_are_merged() -> None:
     circuit = np.sqrt(3.0) * 20.0 * 0.3
     assert branches["hv", "bar 0"].rating_mva == pytest.approx(50.0)
     assert branches["bar 0", "bus 0"].rating_mva == pytest.approx(2.0 * circuit)
-    # Of 4 km beside 6 km the shorter carries 60 %, so 1 / 0.6 of its rating flows at most.
+    # The 4 km line carries 60 % next to the 6 km one, so the total is its rating divided by 0.6.
     assert branches["bus 0", "bus 1"].rating_mva == pytest.approx(circuit / 0.6)
     ohm = 20.0**2
     assert branches["bus 0", "bus 1"].resistance_pu == pytest.approx(0.3 * 2.4 / ohm)
     assert branches["bar 0", "bus 0"].resistance_pu == pytest.approx(0.3 * 2.0 / 2.0 / ohm)
 
 
-def test_what_is_left_out_is_remarked() -> None:
+def test_omitted_elements_get_a_warning() -> None:
     remarks = "\n".join(map(str, from_pandapower(_net(), CHOICES).remarks))
     assert "bus 7: not energised" in remarks
     assert "flat prices are assumed" in remarks
@@ -276,9 +276,9 @@ def test_a_transformer_that_is_fed_from_its_low_side_keeps_the_power_flow() -> N
     _trafo(net, high, bus[1])
     pp.create_load(net, high, p_mw=4.0, q_mvar=1.0)
     pp.create_load(net, bus[2], p_mw=1.0, q_mvar=0.2)
-    found, expected = _magnitudes(from_pandapower(net, CHOICES)), _solved(net)
+    voltages, expected = _magnitudes(from_pandapower(net, CHOICES)), _pandapower_voltages(net)
     for index, name in net.bus.name.items():
-        assert found[name][0] == pytest.approx(expected[index], abs=1e-7)
+        assert voltages[name][0] == pytest.approx(expected[index], abs=1e-7)
 
 
 def test_a_meshed_net_names_the_line_and_the_loop() -> None:
@@ -292,7 +292,7 @@ def test_a_meshed_net_names_the_line_and_the_loop() -> None:
     assert all(f"bus {bus}" in finding.problem for bus in (3, 4, 5, 6))
 
 
-def test_transformers_side_by_side_of_different_vector_groups_are_refused() -> None:
+def test_parallel_transformers_of_different_vector_groups_are_rejected() -> None:
     net = _net()
     net.trafo.loc[1, "shift_degree"] = 0.0
     with pytest.raises(ScenarioError, match="phase shifts differ"):
@@ -312,7 +312,7 @@ def test_without_a_substation_nothing_is_built() -> None:
         from_pandapower(net, CHOICES)
 
 
-def test_elements_that_a_scenario_cannot_hold_are_all_named() -> None:
+def test_all_unsupported_elements_are_reported() -> None:
     net = _net()
     pp.create_dcline(net, 4, 5, 0.1, 1.0, 0.0, 1.0, 1.0)
     pp.create_svc(net, 5, 1.0, -10.0, 1.0, 90.0)
@@ -336,7 +336,7 @@ def test_elements_that_a_scenario_cannot_hold_are_all_named() -> None:
         ("load", 0, "p_mw", 5000.0, "load_p_mw.csv row 2, column bus 0"),
     ],
 )
-def test_a_figure_that_cannot_be_is_named(table, row, column, cell, where) -> None:
+def test_an_invalid_parameter_is_reported_with_its_element(table, row, column, cell, where) -> None:
     net = _net()
     net[table].loc[row, column] = cell
     with pytest.raises(ScenarioError) as caught:
@@ -406,11 +406,11 @@ def test_a_generator_without_a_price_runs_as_in_the_net() -> None:
         ({"name": None, "type": float("nan")}, "pv"),
     ],
 )
-def test_static_generators_are_told_by_type_then_by_name(words, kind) -> None:
+def test_static_generators_are_classified_by_type_then_by_name(words, kind) -> None:
     assert kind_of(words) == kind
 
 
-def test_prices_come_from_the_cost_tables_or_are_said_to_be_left_out() -> None:
+def test_costs_are_imported_or_reported_as_omitted() -> None:
     net = _net()
     pp.create_gen(net, 5, p_mw=0.5, max_p_mw=2.0)
     pp.create_pwl_cost(net, 0, "gen", [[0.0, 1.0, 40.0], [1.0, 2.0, 60.0]])
@@ -448,14 +448,14 @@ def test_each_external_grid_with_a_part_of_its_own_gives_a_scenario() -> None:
     net.switch.loc[0, "closed"] = False
     net.trafo.loc[1, "in_service"] = False
     pp.create_gen(net, 2, p_mw=0.0, vm_pu=1.01, slack=True)
-    one, two = all_from_pandapower(net, CHOICES)
-    assert (one.name, two.name) == ("net-1", "net-2")
-    assert two.network.slack_voltage_pu == 1.01
-    expected = _solved(net)
+    first, second = all_from_pandapower(net, CHOICES)
+    assert (first.name, second.name) == ("net-1", "net-2")
+    assert second.network.slack_voltage_pu == 1.01
+    expected = _pandapower_voltages(net)
     for index, name in net.bus.name.items():
-        found = _magnitudes(one) | _magnitudes(two)
-        if name in found:
-            assert found[name][0] == pytest.approx(expected[index], abs=1e-7)
+        voltages = _magnitudes(first) | _magnitudes(second)
+        if name in voltages:
+            assert voltages[name][0] == pytest.approx(expected[index], abs=1e-7)
     with pytest.raises(ScenarioError, match="2 external grids feed separate parts"):
         from_pandapower(net, CHOICES)
 
@@ -466,7 +466,7 @@ def test_an_imported_scenario_is_written_and_read(tmp_path) -> None:
     assert Scenario.read(tmp_path).files() == scenario.files()
 
 
-def test_the_verb_writes_a_folder_and_says_what_it_simplified(tmp_path) -> None:
+def test_the_import_command_writes_a_folder_and_reports_simplifications(tmp_path) -> None:
     file, out = tmp_path / "net.json", tmp_path / "out"
     with warnings.catch_warnings():
         warnings.simplefilter("ignore")
@@ -486,7 +486,7 @@ def test_the_verb_writes_a_folder_and_says_what_it_simplified(tmp_path) -> None:
 
 
 @pytest.mark.parametrize("text", ["", "{}", "[1, 2]", '"net"', "null", '{"_module": "nowhere"}'])
-def test_what_is_no_net_gives_exit_code_2(tmp_path, text: str) -> None:
+def test_a_file_that_is_not_a_net_gives_exit_code_2(tmp_path, text: str) -> None:
     file = tmp_path / "net.json"
     file.write_text(text)
     result = CliRunner().invoke(import_, ["pandapower", str(file), "--json"])
@@ -502,8 +502,8 @@ def test_a_file_that_is_not_there_gives_exit_code_2(tmp_path) -> None:
     assert "No such file" in result.stderr
 
 
-def test_voltages_that_contradict_each_other_are_told_in_pandapowers_words() -> None:
-    """It raises a warning's class for them."""
+def test_conflicting_voltage_setpoints_are_reported_with_the_pandapower_message() -> None:
+    """pandapower raises a warning class for this error."""
     net = _net()
     pp.create_gen(net, int(net.ext_grid.bus.iloc[0]), 0.1, vm_pu=1.09)
     with pytest.raises(ScenarioError, match="cannot compute it: Voltage controlling elements"):
@@ -517,8 +517,8 @@ def test_a_division_by_zero_in_pandapower_is_a_finding() -> None:
         from_pandapower(net, CHOICES)
 
 
-def test_what_pandapower_has_not_implemented_is_told_in_its_words() -> None:
-    """Options that were stored in the net ask for it: a slack that xwards share."""
+def test_an_unimplemented_feature_is_reported_with_the_pandapower_message() -> None:
+    """Options stored in the net request a distributed slack with xwards."""
     net = _net()
     pp.create_xward(net, 0, 0.0, 0.0, 0.0, 0.0, 0.1, 0.1, 1.02, slack_weight=1.0)
     pp.set_user_pf_options(net, distributed_slack=True)
@@ -551,14 +551,14 @@ def test_a_net_in_kilowatts_is_converted() -> None:
     _line(net, buses[0], buses[1], km=8.0)
     _line(net, buses[1], buses[2], km=8.0)
     pp.create_load(net, buses[2], p_mw=2.0, q_mvar=0.5)
-    expected = _solved(net).tolist()
+    expected = _pandapower_voltages(net).tolist()
     with warnings.catch_warnings():
         warnings.simplefilter("ignore")
         old = read_net(_as_in_1_6(net))
     scenario = from_pandapower(old, CHOICES)
     assert scenario.load_p_mw[2, 0] == 2.0
-    found = [values[0] for values in _magnitudes(scenario).values()]
-    assert found == pytest.approx(expected, abs=1e-7)
+    voltages = [values[0] for values in _magnitudes(scenario).values()]
+    assert voltages == pytest.approx(expected, abs=1e-7)
     assert "piecewise_linear_cost 0: not taken over" in "\n".join(map(str, scenario.remarks))
 
 
@@ -570,8 +570,8 @@ def test_reading_a_net_gives_the_tables_back() -> None:
     assert len(net.bus) == 8
 
 
-def _verb(tmp_path, net, profiles: dict[str, str], *more: str):
-    """Import a net with profiles by the program."""
+def _run_import(tmp_path, net, profiles: dict[str, str], *options: str):
+    """Import a net with profiles through the command line."""
     tables = tmp_path / "tables"
     tables.mkdir()
     for name, text in profiles.items():
@@ -582,17 +582,17 @@ def _verb(tmp_path, net, profiles: dict[str, str], *more: str):
     where = tables if len(profiles) > 1 else tables / next(iter(profiles))
     out = tmp_path / "out"
     arguments = ["pandapower", str(tmp_path / "net.json"), "--out", str(out)]
-    return CliRunner().invoke(import_, [*arguments, "--profiles", str(where), *more]), out
+    return CliRunner().invoke(import_, [*arguments, "--profiles", str(where), *options]), out
 
 
-def test_profiles_of_a_table_are_laid_over_the_net(tmp_path) -> None:
+def test_profiles_from_a_table_replace_the_powers_of_the_net(tmp_path) -> None:
     net = _net()
     net.load.loc[0, "name"], net.sgen.loc[0, "name"] = "mill", "roof"
     rows = "".join(
         f"2026-06-15 {k // 4:02d}:{k % 4 * 15:02d};{100 + k};{2 * k}\n" for k in range(96)
     )
     text = "time;mill [kW];roof [kW]\n" + rows
-    result, out = _verb(tmp_path, net, {"today.csv": text})
+    result, out = _run_import(tmp_path, net, {"today.csv": text})
     assert result.exit_code == 0, result.output
     scenario = Scenario.read(out)
     assert scenario.horizon.start == "2026-06-15T00:00:00+02:00"
@@ -605,17 +605,17 @@ def test_profiles_of_a_table_are_laid_over_the_net(tmp_path) -> None:
     np.testing.assert_allclose(roof.available_mw, np.arange(96) / 500.0)
 
 
-def test_profiles_of_a_folder_name_elements_by_index_and_strangers_are_refused(tmp_path) -> None:
+def test_profile_columns_name_elements_by_index_and_unknown_ones_are_rejected(tmp_path) -> None:
     hours = "".join(f"{k},{0.1 * k:g}\n" for k in range(24))
     tables = {"load_p_mw.csv": f"interval,1\n{hours}", "load_q_mvar.csv": f"interval,1\n{hours}"}
-    result, out = _verb(tmp_path, _net(), tables)
+    result, out = _run_import(tmp_path, _net(), tables)
     assert result.exit_code == 0, result.output
     scenario = Scenario.read(out)
     at = [str(bus.name) for bus in scenario.network.buses].index("bus 1")
     np.testing.assert_allclose(scenario.load_q_mvar[at], 0.1 * np.arange(24) + 0.4)
     (tmp_path / "again").mkdir()
     wrong = {"day.csv": f"interval,load 77\n{hours}"}
-    result, out = _verb(tmp_path / "again", _net(), wrong)
+    result, out = _run_import(tmp_path / "again", _net(), wrong)
     assert result.exit_code == 2
     assert "is no element of the net" in result.stderr
     assert not out.exists()

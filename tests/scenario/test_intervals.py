@@ -1,4 +1,4 @@
-"""Rows are put onto the intervals that they mean, however they are named, spaced and ordered."""
+"""Rows are aligned with the right intervals, whatever their labels, spacing and order."""
 
 import numpy as np
 import pandas as pd
@@ -64,7 +64,7 @@ def test_times_in_any_form_mean_the_same_prices(
 
 
 @given(data=st.data(), day=st.sampled_from(sorted(HOURS)))
-def test_rows_with_offsets_may_stand_in_any_order(data: st.DataObject, day: str) -> None:
+def test_rows_with_offsets_may_be_in_any_order(data: st.DataObject, day: str) -> None:
     labels = times(day, 30).strftime(FORMS["with offset"])
     rows = data.draw(st.permutations([f"{time},{k},0\n" for k, time in enumerate(labels)]))
     read = scenario_of(day, "time,buy,sell\n" + "".join(rows))
@@ -84,7 +84,7 @@ def test_a_file_of_a_year_gives_each_day_its_prices(day: str) -> None:
 
 
 @pytest.mark.parametrize("minutes", [15, 30, 60])
-def test_energy_an_interval_is_power_over_the_rows_own_length(minutes: int) -> None:
+def test_energy_per_row_is_converted_to_power_over_the_row_length(minutes: int) -> None:
     labels = times("2026-05-04", minutes).strftime("%Y-%m-%d %H:%M")
     load = "time,home [kWh]\n" + "".join(f"{time},{0.6 * minutes / 60}\n" for time in labels)
     tariff = "interval,buy,sell\n" + "".join(f"{k},80,40\n" for k in range(48))
@@ -119,14 +119,14 @@ def test_times_without_a_date_hold_on_every_day(day: str, days: int, are_ends: b
         (["2026-03-29 02:00", "2026-03-29 03:00"], "which the clocks leave out"),
     ],
 )
-def test_times_that_cannot_be_meant_are_named(rows: list[str], problem: str) -> None:
+def test_invalid_times_are_reported(rows: list[str], problem: str) -> None:
     tariff = "time,buy,sell\n" + "".join(f"{time},80,40\n" for time in rows)
     with pytest.raises(ScenarioError, match="1 problem") as caught:
         scenario_of("2026-05-04", tariff)
     assert problem in caught.value.findings[0].problem
 
 
-def test_the_doubled_hour_in_no_order_is_refused() -> None:
+def test_the_repeated_hour_in_unordered_rows_is_rejected() -> None:
     labels = list(times("2025-10-26", 30).strftime("%Y-%m-%d %H:%M"))
     labels[0], labels[9] = labels[9], labels[0]
     tariff = "time,buy,sell\n" + "".join(f"{time},80,40\n" for time in labels)
@@ -134,18 +134,18 @@ def test_the_doubled_hour_in_no_order_is_refused() -> None:
         scenario_of("2025-10-26", tariff)
 
 
-def test_a_header_without_rows_is_refused_in_words() -> None:
+def test_a_header_without_rows_is_rejected() -> None:
     with pytest.raises(ScenarioError, match="holds no rows"):
         scenario_of("2026-05-04", "time,buy,sell\n")
 
 
 @pytest.mark.parametrize("cell", ["NaN", "inf", "", "about 3"])
-def test_of_numbered_rows_only_the_one_without_a_number_is_at_fault(cell: str) -> None:
-    """All others were told to write times."""
+def test_only_the_row_without_an_interval_number_is_reported(cell: str) -> None:
+    """The other rows must not get the advice to write times."""
     rows = [f"{t},80,40" for t in range(24)]
     rows[3] = f"{cell},80,40"
     with pytest.raises(ScenarioError) as caught:
         scenario_of("2026-05-04", "interval,buy,sell\n" + "\n".join(rows))
-    first, *others = [one.where for one in caught.value.findings]
+    first, *others = [finding.where for finding in caught.value.findings]
     assert first == "tariff.csv row 5, column interval"
     assert others == ["tariff.csv"], "an interval is missing"

@@ -1,4 +1,4 @@
-"""Writing and reading a scenario is the identity, whatever the way."""
+"""Writing a scenario and reading it back gives the same scenario in every format."""
 
 import dataclasses
 import zipfile
@@ -20,31 +20,31 @@ from veilgrid.scenario.scenario import Scenario
 SHARED = Path(__file__).parents[3] / "shared" / "scenarios"
 
 
-def _same(one: Scenario, other: Scenario) -> None:
+def _assert_same(first: Scenario, second: Scenario) -> None:
     """Compare two scenarios field by field, arrays exactly."""
     for name in ("name", "description", "horizon", "currency", "network"):
-        assert getattr(one, name) == getattr(other, name)
+        assert getattr(first, name) == getattr(second, name)
     for name in ("load_p_mw", "load_q_mvar", "buy", "sell"):
-        np.testing.assert_array_equal(getattr(one, name), getattr(other, name))
-    assert len(one.devices) == len(other.devices)
-    for device, twin in zip(one.devices, other.devices, strict=True):
+        np.testing.assert_array_equal(getattr(first, name), getattr(second, name))
+    assert len(first.devices) == len(second.devices)
+    for device, twin in zip(first.devices, second.devices, strict=True):
         assert type(device) is type(twin)
-        for each in dataclasses.fields(device):
-            np.testing.assert_array_equal(getattr(device, each.name), getattr(twin, each.name))
+        for field in dataclasses.fields(device):
+            np.testing.assert_array_equal(getattr(device, field.name), getattr(twin, field.name))
 
 
 @settings(max_examples=50)
 @given(scenario=scenarios(has_limits=True))
 def test_reading_what_was_written_gives_the_same_scenario(scenario: Scenario) -> None:
     read = Scenario.from_files(scenario.files())
-    _same(scenario, read)
+    _assert_same(scenario, read)
     assert read.files() == scenario.files()
 
 
 @settings(max_examples=15)
 @given(scenario=scenarios())
 def test_pandas_tables_and_back_give_the_same_scenario(scenario: Scenario) -> None:
-    _same(scenario, Scenario.from_tables(scenario.tables()))
+    _assert_same(scenario, Scenario.from_tables(scenario.tables()))
 
 
 @settings(max_examples=25)
@@ -58,7 +58,7 @@ def test_the_order_of_columns_and_of_keys_does_not_matter(scenario, data) -> Non
     keys = data.draw(st.permutations(list(tables["scenario"].index)))
     tables["scenario"] = tables["scenario"].loc[keys]
     read = Scenario.from_tables(tables)
-    _same(scenario, read)
+    _assert_same(scenario, read)
 
 
 @settings(max_examples=25)
@@ -82,8 +82,10 @@ def test_a_day_balances_and_costs_the_same_on_any_base(scenario: Scenario) -> No
 def test_ratios_of_transformers_are_written_and_read(network: Network) -> None:
     day = open_scenario("six-bus")
     blank = np.zeros((len(network.buses), day.horizon.interval_count))
-    own = dataclasses.replace(day, network=network, devices=(), load_p_mw=blank, load_q_mvar=blank)
-    assert Scenario.from_files(own.files()).network == network
+    scenario = dataclasses.replace(
+        day, network=network, devices=(), load_p_mw=blank, load_q_mvar=blank
+    )
+    assert Scenario.from_files(scenario.files()).network == network
 
 
 def test_tables_can_be_built_by_hand() -> None:
@@ -97,7 +99,7 @@ def test_tables_can_be_built_by_hand() -> None:
     assert Scenario.from_tables(tables).load_p_mw[1, 7] == 0.6
 
 
-def test_tables_are_judged_like_files() -> None:
+def test_dataframes_are_validated_like_files() -> None:
     tables = open_scenario("six-bus").tables()
     tables["tariff"] = tables["tariff"].astype(float)
     tables["tariff"].loc[3, "sell"] = np.inf
@@ -113,11 +115,11 @@ def test_tables_are_judged_like_files() -> None:
     assert wheres == ["devices.csv row 2, column bus", "tariff.csv row 5, column sell"]
 
 
-def test_a_saved_folder_is_whole_or_absent(tmp_path: Path, monkeypatch) -> None:
+def test_a_folder_is_saved_atomically(tmp_path: Path, monkeypatch) -> None:
     scenario = open_scenario("six-bus")
     target = tmp_path / "below" / "mine"
     assert save_scenario(scenario, target) == target
-    _same(scenario, Scenario.read(target))
+    _assert_same(scenario, Scenario.read(target))
     with pytest.raises(SetupError, match="exists already"):
         save_scenario(scenario, target)
 
@@ -145,7 +147,7 @@ def test_a_folder_without_any_of_the_files_is_one_finding(tmp_path: Path) -> Non
     assert "none of the files" in caught.value.findings[0].problem
 
 
-def test_the_least_scenario_is_one_bus_without_devices() -> None:
+def test_the_minimal_scenario_is_one_bus_without_devices() -> None:
     files = {
         "scenario.toml": b"""name = "least"
 description = ""
@@ -169,8 +171,8 @@ slack_voltage_pu = 1
     day = scenario.day()
     assert day.cost(day.uncontrolled) == 10.0
     assert electrical_check(scenario.network, *day.demands(day.uncontrolled)).passed
-    _same(scenario, Scenario.from_files(scenario.files()))
-    _same(scenario, Scenario.from_tables(scenario.tables()))
+    _assert_same(scenario, Scenario.from_files(scenario.files()))
+    _assert_same(scenario, Scenario.from_tables(scenario.tables()))
 
 
 def test_a_file_that_cannot_be_read_is_a_finding(tmp_path: Path) -> None:
@@ -218,7 +220,7 @@ def test_the_real_days_are_read(day: str) -> None:
     assert Scenario.from_files(scenario.files()).files() == scenario.files()
 
 
-def test_every_bundled_folder_is_written_as_we_write() -> None:
+def test_every_bundled_folder_round_trips_byte_for_byte() -> None:
     days = {name: folder for name, folder in bundled_scenarios().items() if name != "street"}
     for folder in days.values():  # The street is a recording of many days, with dated rows in kW.
         read = Scenario.read(folder)
@@ -226,7 +228,7 @@ def test_every_bundled_folder_is_written_as_we_write() -> None:
         assert {name: (folder / name).read_bytes() for name in read.files()} == read.files()
 
 
-def test_a_table_of_libreoffice_stands_for_the_csv_file(tmp_path: Path) -> None:
+def test_an_ods_workbook_can_replace_a_csv_file(tmp_path: Path) -> None:
     scenario = open_scenario("six-bus")
     scenario.write(tmp_path)
     plain = tmp_path / "load_p_mw.csv"
@@ -241,13 +243,15 @@ def test_a_table_of_libreoffice_stands_for_the_csv_file(tmp_path: Path) -> None:
         for line in plain.read_text("utf-8").splitlines()
     )
     plain.unlink()
-    named = "urn:oasis:names:tc:opendocument:xmlns"
-    spaces = " ".join(f'xmlns:{one}="{named}:{one}:1.0"' for one in ("office", "table", "text"))
+    namespace = "urn:oasis:names:tc:opendocument:xmlns"
+    spaces = " ".join(
+        f'xmlns:{prefix}="{namespace}:{prefix}:1.0"' for prefix in ("office", "table", "text")
+    )
     with zipfile.ZipFile(tmp_path / "load_p_mw.ods", "w") as archive:
         archive.writestr("mimetype", "application/vnd.oasis.opendocument.spreadsheet")
         archive.writestr(
             "META-INF/manifest.xml",
-            f'<manifest:manifest xmlns:manifest="{named}:manifest:1.0"/>',
+            f'<manifest:manifest xmlns:manifest="{namespace}:manifest:1.0"/>',
         )
         archive.writestr(
             "content.xml",

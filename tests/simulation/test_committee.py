@@ -1,4 +1,4 @@
-"""A committee over rounds: weather, crashes and liars; the next round runs without the faulty."""
+"""Committees survive network faults, crashes and Byzantine parties, and exclude the faulty."""
 
 import hashlib
 import random
@@ -54,7 +54,7 @@ P1, P2, P3 = NodeId("p1"), NodeId("p2"), NodeId("p3")
 
 
 class FalseWitness:
-    """A member that accuses others of what it likes, or claims another result."""
+    """A member that makes random accusations or claims a different result."""
 
     def __init__(self, machine: Machine, member: CommitteeMember, rng: random.Random) -> None:
         self._machine, self._member, self._rng = machine, member, rng
@@ -117,32 +117,32 @@ def twins(machine: Machine, member: CommitteeMember, rng: random.Random) -> Mach
 
 
 def cast(name: str, at: int) -> Wrap:
-    """Return one way to deviate."""
+    """Return a wrapper that makes a member deviate in the named way."""
     match name:
         case "lie":
-            return lambda m, one, rng: Liar(m, one, rng, at, two_faced=False)
+            return lambda m, member, rng: Liar(m, member, rng, at, two_faced=False)
         case "two faces":
-            return lambda m, one, rng: Liar(m, one, rng, at, two_faced=True)
+            return lambda m, member, rng: Liar(m, member, rng, at, two_faced=True)
         case "silent":
-            return lambda m, one, rng: Silent(m, 7 * at)  # noqa: ARG005
+            return lambda m, member, rng: Silent(m, 7 * at)  # noqa: ARG005
         case "dead":
-            return lambda m, one, rng: Silent(m, 0)  # noqa: ARG005
+            return lambda m, member, rng: Silent(m, 0)  # noqa: ARG005
         case "slow":
-            return lambda m, one, rng: Slow(m, rng.randrange(5 * SECOND_NS))  # noqa: ARG005
+            return lambda m, member, rng: Slow(m, rng.randrange(5 * SECOND_NS))  # noqa: ARG005
         case "replay":
-            return lambda m, one, rng: Replaying(m, rng, one.terms.parties, 0.3)
+            return lambda m, member, rng: Replaying(m, rng, member.terms.parties, 0.3)
         case "tamper":
-            return lambda m, one, rng: Tampering(m, rng, (Said,), probability=0.3)  # noqa: ARG005
+            return lambda m, member, rng: Tampering(m, rng, (Said,), probability=0.3)  # noqa: ARG005
         case "rush":
-            return lambda m, one, rng: Rushing(
-                Liar(m, one, rng, at, two_faced=False),
-                [name for name in one.terms.parties if name != one.me],
+            return lambda m, member, rng: Rushing(
+                Liar(m, member, rng, at, two_faced=False),
+                [name for name in member.terms.parties if name != member.me],
                 10**8,
             )
         case "twins":
             return twins
         case _:
-            return lambda m, one, rng: FalseWitness(m, one, rng)
+            return lambda m, member, rng: FalseWitness(m, member, rng)
 
 
 CAST = ("lie", "two faces", "silent", "replay", "tamper", "rush", "twins", "false witness")
@@ -163,22 +163,22 @@ def report_of(world: World, step_max: int = 60_000) -> CommitteeReport:
 
 def results(world: World, names: Any) -> list[Any]:
     return [
-        one.result
+        outcome.result
         for name in names
-        for one in world.decided(name)
-        if isinstance(one, Outcome) and one.kind == "finished"
+        for outcome in world.decided(name)
+        if isinstance(outcome, Outcome) and outcome.kind == "finished"
     ]
 
 
-# -- who is faulty --------------------------------------------------------------------------------
+# -- identification of faulty parties
 
 
 @given(
     n=st.integers(3, 7),
     seed=st.integers(0, 10**9),
 )
-def test_accusations_never_prove_somebody_honest_faulty(n: int, seed: int) -> None:
-    """Whatever the corrupt say: else they could vote honest members out, one after the other."""
+def test_accusations_never_prove_an_honest_party_faulty(n: int, seed: int) -> None:
+    """Otherwise corrupt parties could vote honest members out one after another."""
     rng = random.Random(seed)
     degree = (n - 1) // 2
     members = list(range(1, n + 1))
@@ -194,7 +194,7 @@ def test_accusations_never_prove_somebody_honest_faulty(n: int, seed: int) -> No
     assert surely_faulty(members, degree, edges) == corrupt
 
 
-def test_one_word_against_another_proves_nothing() -> None:
+def test_a_single_accusation_proves_nothing() -> None:
     assert surely_faulty([1, 2, 3], 1, {(1, 2)}) == set()
     assert surely_faulty([1, 2, 3], 1, {(1, 2), (3, 2)}) == {2}
     assert surely_faulty([1, 2, 3], 1, {(2, 3), (3, 1)}) == {3}, "p1 and p2 cannot both lie"
@@ -211,16 +211,16 @@ def test_the_next_round_runs_without_a_party_that_was_proved_faulty(
     name: str, n: int, degree: int, degree_after: int
 ) -> None:
     """These committees have agreed that the degree may fall."""
-    made = Committees(n, degree, 5, degree_min=1)
-    world = made.world(corrupt={P2: cast(name, 5)}, task_count=2)
+    committees = Committees(n, degree, 5, degree_min=1)
+    world = committees.world(corrupt={P2: cast(name, 5)}, task_count=2)
     report = report_of(world)
     failed, first, second = report.rounds
     assert failed.culprits == ["p2"]
     assert failed.kind == ("silent" if name == "silent" else "cheated")
-    for one in (first, second):
-        assert one.kind == "finished"
-        assert "p2" not in one.members
-        assert one.degree == degree_after
+    for entry in (first, second):
+        assert entry.kind == "finished"
+        assert "p2" not in entry.members
+        assert entry.degree == degree_after
     honest = [party for party in world._nodes if party not in (P2, COORDINATOR)]
     for result in results(world, honest):
         assert result["opened"] == right(SECRETS)
@@ -233,46 +233,55 @@ def test_a_member_ignores_a_message_of_another_protocol() -> None:
     assert member.handle(Received(NodeId("site"), SignedResult(b"", [], []))) == []
 
 
-def test_a_round_that_cannot_go_on_says_how_many_parties_are_needed() -> None:
-    """Of three, two are left: no degree lets two go on, and nobody comes back."""
+def test_a_stopped_committee_reports_how_many_parties_are_needed() -> None:
+    """Two of three parties remain, which is too few for any degree."""
     report = report_of(Committees(3, 1, 1).world(corrupt={P2: cast("two faces", 4)}))
-    assert [one.culprits for one in report.rounds] == [["p2"]]
+    assert [entry.culprits for entry in report.rounds] == [["p2"]]
     assert report.stopped == "2 parties are left, 3 are needed for the agreed least degree"
 
 
 def test_the_degree_is_not_lowered_unless_the_deployment_allows_it() -> None:
     report = report_of(Committees(5, 2, 1).world(corrupt={P3: cast("two faces", 4)}))
-    assert [one.culprits for one in report.rounds] == [["p3"]]
+    assert [entry.culprits for entry in report.rounds] == [["p3"]]
     assert report.stopped == "4 parties are left, 5 are needed for the agreed least degree"
 
 
 def four_party_trial(seed: int) -> str:
     """Run two rounds of four parties of which one deviates; return how it deviated."""
     rng = random.Random(seed)
-    name, liar = FOUR_PARTY_CAST[seed % len(FOUR_PARTY_CAST)], NodeId(f"p{rng.randint(1, 4)}")
-    corrupt = {liar: cast(name, 0 if name == "dead" else rng.randrange(14))}
+    name, corrupt_party = (
+        FOUR_PARTY_CAST[seed % len(FOUR_PARTY_CAST)],
+        NodeId(f"p{rng.randint(1, 4)}"),
+    )
+    corrupt = {corrupt_party: cast(name, 0 if name == "dead" else rng.randrange(14))}
     world = Committees(4, 1, seed).world(corrupt=corrupt, task_count=2)
     report = report_of(world, 200_000)
-    finished = [one for one in report.rounds if one.kind == "finished"]
+    finished = [entry for entry in report.rounds if entry.kind == "finished"]
     assert (len(finished), report.stopped) == (2, ""), f"{seed=}"
     assert len(report.rounds) <= 2 * 4, f"{seed=}"
-    assert {name for one in report.rounds for name in one.culprits} <= {liar}, f"{seed=}"
-    honest = [party for party in (P1, P2, P3, NodeId("p4")) if party != liar]
-    accepted = {one.digest for one in finished}
-    opened = [one["opened"] for one in results(world, honest) if digest_of_result(one) in accepted]
+    assert {name for entry in report.rounds for name in entry.culprits} <= {corrupt_party}, (
+        f"{seed=}"
+    )
+    honest = [party for party in (P1, P2, P3, NodeId("p4")) if party != corrupt_party]
+    accepted = {entry.digest for entry in finished}
+    opened = [
+        result["opened"]
+        for result in results(world, honest)
+        if digest_of_result(result) in accepted
+    ]
     assert opened, f"{seed=}"
     assert all(values == right(SECRETS) for values in opened), f"{seed=}"
     return name
 
 
-def test_four_parties_get_the_right_result_whatever_one_of_them_does() -> None:
+def test_four_parties_get_the_right_result_despite_one_corrupt_party() -> None:
     """``make sim`` runs more seeds."""
     assert {four_party_trial(seed) for seed in range(30)} == set(FOUR_PARTY_CAST)
 
 
 def test_four_parties_keep_the_triple_that_worked() -> None:
     report = report_of(Committees(4, 1, 1).world(corrupt={P2: cast("lie", 4)}, task_count=3))
-    assert [(one.kind == "finished", *one.members) for one in report.rounds] == [
+    assert [(entry.kind == "finished", *entry.members) for entry in report.rounds] == [
         (False, "p1", "p2", "p3"),
         (False, "p1", "p2", "p4"),
         *[(True, "p1", "p3", "p4")] * 3,
@@ -283,16 +292,16 @@ def test_four_parties_keep_the_triple_that_worked() -> None:
 
 
 @pytest.mark.parametrize("steps", [10, 25, 40, 60, 80, 100])
-def test_a_restarted_party_says_so_and_is_back_for_the_next_round(steps: int) -> None:
-    """kill -9 anywhere: nobody waits for it, it answers no number twice, all three go on."""
+def test_a_restarted_party_announces_it_and_rejoins_the_next_round(steps: int) -> None:
+    """After a kill at any step, no party waits for it, and it enters no round twice."""
     world = Committees(3, 1, steps).world(task_count=2)
     world.run(steps)
     world.crash(P2, down_ns=50_000_000)
     report = report_of(world)
     assert not report.stopped
-    assert sum(one.kind == "finished" for one in report.rounds) == 2
+    assert sum(entry.kind == "finished" for entry in report.rounds) == 2
     assert report.rounds[-1].members == ["p1", "p2", "p3"]
-    assert {tuple(one.culprits) for one in report.rounds} <= {(), ("p2",)}
+    assert {tuple(entry.culprits) for entry in report.rounds} <= {(), ("p2",)}
     for result in results(world, (P1, P2, P3)):
         assert result["opened"] == right(result["clients"])
 
@@ -304,20 +313,20 @@ def test_a_crash_at_any_persist_point_is_survived(name: NodeId, point: int) -> N
     report = report_of(world)
     assert not report.stopped
     assert world.crash_count <= 1
-    finished = [one.task for one in report.rounds if one.kind == "finished"]
+    finished = [entry.task for entry in report.rounds if entry.kind == "finished"]
     assert finished == [0, 1]
 
 
-def test_no_life_of_a_party_draws_from_a_stream_of_another(monkeypatch: Any) -> None:
-    """Masks used twice would give inputs away; here even the source of randomness repeats."""
+def test_a_restarted_party_never_reuses_a_random_stream(monkeypatch: Any) -> None:
+    """Reused masks would reveal inputs. In this test, even the source of randomness repeats."""
     seen: dict[tuple[bytes, bytes], set[int]] = {}
     life = 0
-    usual = prss.Stream.__init__
+    original_init = prss.Stream.__init__
 
     def watched(self: prss.Stream, key: bytes, label: bytes) -> None:
         if label.startswith((b"set", b"pair")):
             seen.setdefault((key, label), set()).add(life)
-        usual(self, key, label)
+        original_init(self, key, label)
 
     monkeypatch.setattr(prss.Stream, "__init__", watched)
     world = Committees(3, 1, 3).world()
@@ -332,47 +341,49 @@ def test_no_life_of_a_party_draws_from_a_stream_of_another(monkeypatch: Any) -> 
 
 
 def test_nobody_waits_for_a_party_that_restarted() -> None:
-    """It says so itself: the round ends long before anybody's patience does."""
+    """The party announces its restart, so the round ends long before any timeout."""
     world = Committees(3, 1, 40).world()
     world.run(60)
     assert not world.decided(P2)
     world.crash(P2, down_ns=1_000_000)
     report = report_of(world)
-    assert [one.kind for one in report.rounds] == ["silent", "finished"]
+    assert [entry.kind for entry in report.rounds] == ["silent", "finished"]
     assert world.now_ns < SECOND_NS // 2
 
 
-def test_a_restarted_convener_uses_no_number_again() -> None:
-    made = Committees(3, 1, 1)
-    effects = made.coordinator((), 1).handle(TimerFired(START))
+def test_a_restarted_coordinator_reuses_no_round_number() -> None:
+    committees = Committees(3, 1, 1)
+    effects = committees.coordinator((), 1).handle(TimerFired(START))
     assert isinstance(effects[0], Persist), "durable before it is said"
-    again = made.coordinator([effects[0].record], 1).handle(TimerFired(START))
+    again = committees.coordinator([effects[0].record], 1).handle(TimerFired(START))
     numbers = [
-        {e.message.number for e in each if isinstance(e, Send) and isinstance(e.message, Call)}
-        for each in (effects, again)
+        {e.message.number for e in batch if isinstance(e, Send) and isinstance(e.message, Call)}
+        for batch in (effects, again)
     ]
     assert numbers == [{1}, {2}]
 
 
 def concluding(*verdicts: RoundVerdict) -> list[Any]:
     """Return the rounds that a coordinator of five reports after these verdicts on number 1."""
-    made = Committees(5, 2, 1)
-    coordinator = made.coordinator((), 1)
+    committees = Committees(5, 2, 1)
+    coordinator = committees.coordinator((), 1)
     coordinator.handle(TimerFired(START))
     for verdict in verdicts:
-        coordinator.handle(Received(made.terms.parties[verdict.party_index - 1], verdict))
+        coordinator.handle(Received(committees.terms.parties[verdict.party_index - 1], verdict))
     return coordinator.rounds
 
 
 def finished(party_index: int, digest: bytes, *, signer: int | None = None) -> RoundVerdict:
-    made = Committees(5, 2, 1)
-    session = made.terms.session(1, [1, 2, 3, 4, 5], 2)
+    committees = Committees(5, 2, 1)
+    session = committees.terms.session(1, [1, 2, 3, 4, 5], 2)
     plain = RoundVerdict(session, 1, party_index, "finished", digest, [])
-    return signed_verdict(plain, made.signers[made.terms.parties[(signer or party_index) - 1]])
+    return signed_verdict(
+        plain, committees.signers[committees.terms.parties[(signer or party_index) - 1]]
+    )
 
 
-def test_a_result_needs_more_equal_words_than_may_be_corrupt() -> None:
-    """Two of five may lie alike; and a word counts only if its member signed it."""
+def test_a_result_needs_more_equal_verdicts_than_corrupt_parties() -> None:
+    """Two of five parties may send the same lie, and only signed verdicts count."""
     assert concluding(finished(1, b"x"), finished(2, b"x")) == []
     assert concluding(finished(1, b"x"), finished(2, b"x"), finished(3, b"y")) == []
     forged = finished(3, b"x", signer=2)
@@ -383,87 +394,91 @@ def test_a_result_needs_more_equal_words_than_may_be_corrupt() -> None:
     assert (report.kind, report.digest) == ("finished", b"x")
 
 
-# -- calls that are not right ---------------------------------------------------------------------
+# -- invalid calls
 
 
-def call_of(made: Committees, members: list[int], exclusions: list[Exclusion]) -> Call:
-    terms = made.terms
+def call_of(committees: Committees, members: list[int], exclusions: list[Exclusion]) -> Call:
+    terms = committees.terms
     degree = terms.degree_of(len(members))
     plain = Call(terms.committee, 9, 0, members, degree, exclusions)
-    return signed_call(plain, made.signers[COORDINATOR])
+    return signed_call(plain, committees.signers[COORDINATOR])
 
 
-def verdict_of(made: Committees, party_index: int, kind: str, culprits: list[int]) -> RoundVerdict:
-    terms, members = made.terms, [1, 2, 3, 4, 5]
+def verdict_of(
+    committees: Committees, party_index: int, kind: str, culprits: list[int]
+) -> RoundVerdict:
+    terms, members = committees.terms, [1, 2, 3, 4, 5]
     session = terms.session(8, members, 2)
     plain = RoundVerdict(session, 8, party_index, kind, b"", culprits)
-    return signed_verdict(plain, made.signers[terms.parties[party_index - 1]])
+    return signed_verdict(plain, committees.signers[terms.parties[party_index - 1]])
 
 
-def refused(made: Committees, call: Call) -> str:
-    return refusal(call, made.terms, made.keys[COORDINATOR], made.keys)[0]
+def refused(committees: Committees, call: Call) -> str:
+    return refusal(call, committees.terms, committees.keys[COORDINATOR], committees.keys)[0]
 
 
-def test_a_convener_cannot_choose_its_committee() -> None:
-    """It is curious and may collude: three of its friends would see every input."""
-    made = Committees(5, 2, 1, degree_min=1)
-    assert refused(made, call_of(made, [1, 2, 3, 4, 5], [])) == ""
-    assert "without a reason" in refused(made, call_of(made, [1, 2, 3, 4], []))
-    told = [verdict_of(made, party_index, "cheated", [5]) for party_index in (1, 2)]
-    few = Exclusion(8, [1, 2, 3, 4, 5], 2, told)
-    assert "without a reason" in refused(made, call_of(made, [1, 2, 3, 4], [few]))
-    whole = Exclusion(8, [1, 2, 3, 4, 5], 2, [*told, verdict_of(made, 3, "cheated", [5])])
-    assert refused(made, call_of(made, [1, 2, 3, 4], [whole])) == ""
-    assert "somebody who cheated" in refused(made, call_of(made, [1, 2, 3, 4, 5], [whole]))
-    forged = msgspec.structs.replace(verdict_of(made, 4, "cheated", [5]), party_index=3)
-    third = Exclusion(8, [1, 2, 3, 4, 5], 2, [*told, forged])
-    assert "does not stand" in refused(made, call_of(made, [1, 2, 3, 4], [third]))
-    twice = Exclusion(8, [1, 2, 3, 4, 5], 2, [*told, told[0]])
-    assert "does not stand" in refused(made, call_of(made, [1, 2, 3, 4], [twice]))
-    low = msgspec.structs.replace(call_of(made, [1, 2, 3, 4, 5], []), degree=1)
-    assert "not signed" in refused(made, low)
-    low = signed_call(msgspec.structs.replace(low, signature=b""), made.signers[COORDINATOR])
-    assert "degree" in refused(made, low)
+def test_a_coordinator_cannot_choose_its_committee() -> None:
+    """A colluding coordinator could otherwise pick three parties that see every input."""
+    committees = Committees(5, 2, 1, degree_min=1)
+    assert refused(committees, call_of(committees, [1, 2, 3, 4, 5], [])) == ""
+    assert "without a reason" in refused(committees, call_of(committees, [1, 2, 3, 4], []))
+    verdicts = [verdict_of(committees, party_index, "cheated", [5]) for party_index in (1, 2)]
+    few = Exclusion(8, [1, 2, 3, 4, 5], 2, verdicts)
+    assert "without a reason" in refused(committees, call_of(committees, [1, 2, 3, 4], [few]))
+    whole = Exclusion(8, [1, 2, 3, 4, 5], 2, [*verdicts, verdict_of(committees, 3, "cheated", [5])])
+    assert refused(committees, call_of(committees, [1, 2, 3, 4], [whole])) == ""
+    assert "somebody who cheated" in refused(
+        committees, call_of(committees, [1, 2, 3, 4, 5], [whole])
+    )
+    forged = msgspec.structs.replace(verdict_of(committees, 4, "cheated", [5]), party_index=3)
+    third = Exclusion(8, [1, 2, 3, 4, 5], 2, [*verdicts, forged])
+    assert "does not stand" in refused(committees, call_of(committees, [1, 2, 3, 4], [third]))
+    twice = Exclusion(8, [1, 2, 3, 4, 5], 2, [*verdicts, verdicts[0]])
+    assert "does not stand" in refused(committees, call_of(committees, [1, 2, 3, 4], [twice]))
+    low = msgspec.structs.replace(call_of(committees, [1, 2, 3, 4, 5], []), degree=1)
+    assert "not signed" in refused(committees, low)
+    low = signed_call(msgspec.structs.replace(low, signature=b""), committees.signers[COORDINATOR])
+    assert "degree" in refused(committees, low)
 
 
 def test_a_proof_of_silence_expires_and_a_proof_of_cheating_does_not() -> None:
-    """Else a coordinator that once withheld a call could leave that party out for ever."""
-    made = Committees(5, 2, 1, degree_min=1)
+    """Otherwise a coordinator that once withheld a call could exclude that party forever."""
+    committees = Committees(5, 2, 1, degree_min=1)
     for kind, is_lasting in (("silent", False), ("cheated", True)):
-        verdicts = [verdict_of(made, party_index, kind, [5]) for party_index in (1, 2, 3)]
-        call = call_of(made, [1, 2, 3, 4], [Exclusion(8, [1, 2, 3, 4, 5], 2, verdicts)])
+        verdicts = [verdict_of(committees, party_index, kind, [5]) for party_index in (1, 2, 3)]
+        call = call_of(committees, [1, 2, 3, 4], [Exclusion(8, [1, 2, 3, 4, 5], 2, verdicts)])
         for number, is_valid in ((8 + SILENCE_ROUNDS, True), (9 + SILENCE_ROUNDS, is_lasting)):
             later = signed_call(
-                msgspec.structs.replace(call, number=number), made.signers[COORDINATOR]
+                msgspec.structs.replace(call, number=number), committees.signers[COORDINATOR]
             )
-            assert (refused(made, later) == "") == is_valid
+            assert (refused(committees, later) == "") == is_valid
 
 
-def test_a_number_is_entered_once_whatever_the_convener_says() -> None:
-    """Two calls with one number, or an older number after a restart, get no second answer."""
-    made = Committees(5, 2, 1)
-    call = call_of(made, [1, 2, 3, 4, 5], [])
+def test_a_party_enters_each_round_number_once() -> None:
+    """A second call with the same number is ignored, also after a restart."""
+    committees = Committees(5, 2, 1)
+    call = call_of(committees, [1, 2, 3, 4, 5], [])
     other = signed_call(
-        msgspec.structs.replace(call, task=1, signature=b""), made.signers[COORDINATOR]
+        msgspec.structs.replace(call, task=1, signature=b""), committees.signers[COORDINATOR]
     )
-    member = made.member(P1, ())
+    member = committees.member(P1, ())
     effects = member.handle(Received(COORDINATOR, call))
     records = [effect.record for effect in effects if isinstance(effect, Persist)]
     assert isinstance(effects[0], Persist), "durable before anything is said"
     assert [type(record) for record in records] == [Entered]
-    again = made.member(P1, records)
+    again = committees.member(P1, records)
     for late in (call, other):
-        for one in (member, again):
-            said = one.handle(Received(COORDINATOR, late))
-            assert not [e for e in said if isinstance(e, Send) and isinstance(e.message, Said)]
+        for party in (member, again):
+            replies = party.handle(Received(COORDINATOR, late))
+            assert not [e for e in replies if isinstance(e, Send) and isinstance(e.message, Said)]
     assert member.handle(Received(P2, call)) == [], "calls come from the coordinator"
 
 
-# -- any weather ----------------------------------------------------------------------------------
+# -- random network faults
 
 
 def trial(seed: int) -> str:
-    """Run one seed: safety in any weather, then liveness; return who deviated."""
+    """Check safety under faults and then liveness for one seed, and return the adversary."""
     rng = random.Random(seed)
     n, degree = rng.choice([(3, 1), (4, 1), (5, 2), (5, 2), (7, 3)])
     corrupt: dict[NodeId, Wrap] = {}
@@ -478,24 +493,26 @@ def trial(seed: int) -> str:
     world.heal()
     report = report_of(world, 200_000)
     honest = {str(party) for party in world._nodes} - {COORDINATOR, *map(str, corrupt)}
-    told = {
-        (one.number, digest_of_result(one.result))
+    honest_results = {
+        (outcome.number, digest_of_result(outcome.result))
         for party in world._nodes
         if str(party) in honest
-        for one in world.decided(party)
-        if isinstance(one, Outcome)
+        for outcome in world.decided(party)
+        if isinstance(outcome, Outcome)
     }
-    for one in report.rounds:
-        assert one.kind != "finished" or (one.number, one.digest) in told, f"{seed=}"
-        cheats = one.kind == "cheated"
-        assert not cheats or not honest >= set(one.culprits), f"{seed=}"
+    for entry in report.rounds:
+        assert entry.kind != "finished" or (entry.number, entry.digest) in honest_results, (
+            f"{seed=}"
+        )
+        cheats = entry.kind == "cheated"
+        assert not cheats or not honest >= set(entry.culprits), f"{seed=}"
     if not was_done and n > 3 and report.stopped:
-        # What stopped it was the weather before, or input that the weather kept away.
+        # Earlier network faults, or the inputs that they dropped, stopped the committee.
         assert report.rounds[-1].kind == "refused" or "no result in" in report.stopped, f"{seed=}"
     return name
 
 
-def test_members_of_the_cast_in_any_weather_get_nothing_wrong_accepted() -> None:
+def test_no_adversary_gets_a_wrong_result_accepted_under_network_faults() -> None:
     """Runs 40 seeds. To replay one of them:
 
     python -m veilgrid.runtime.simulator tests.simulation.test_committee:trial --seed N
@@ -504,11 +521,11 @@ def test_members_of_the_cast_in_any_weather_get_nothing_wrong_accepted() -> None
     assert names == {*CAST, "nobody"}
 
 
-def test_lost_testimonies_make_nobody_honest_a_cheater() -> None:
-    """A two-faced party makes honest messages misshapen; who lacks the proof names the silent."""
+def test_lost_evidence_never_convicts_an_honest_party() -> None:
+    """A two-faced party corrupts honest messages, and parties without proof report silence."""
     assert trial(366) == "two faces"  # found by a sweep of 400 seeds
 
 
-def test_a_round_number_below_zero_stops_nobody() -> None:
-    """Before its start a party's own round is -1: a peer that says so must not end its process."""
+def test_a_negative_round_number_crashes_no_party() -> None:
+    """A party's round is -1 before it starts, and a peer that claims so must not crash it."""
     assert trial(602) == "tamper"

@@ -1,4 +1,4 @@
-"""Sites, workers and validators with forged, old, foreign or no evidence stay outside a day."""
+"""Participants with forged, expired, foreign or missing evidence are excluded from a day."""
 
 import logging
 import sys
@@ -60,8 +60,8 @@ LIES = {
 }
 
 
-class Shows:
-    """What each process shows and by what each validator judges."""
+class AttestationSetup:
+    """The evidence of each process and the policy of each validator."""
 
     others: ClassVar[dict[str, Quote]] = {}
 
@@ -93,27 +93,29 @@ class Run:
     ) -> None:
         worlds: list[Any] = []
 
-        class Kept(simulated.World):
-            def __init__(self, *arguments: Any, **more: Any) -> None:
-                super().__init__(*arguments, **more)
+        class RecordedWorld(simulated.World):
+            def __init__(self, *arguments: Any, **options: Any) -> None:
+                super().__init__(*arguments, **options)
                 worlds.append(self)
 
         with pytest.MonkeyPatch.context() as patch:
-            patch.setattr(simulated, "World", Kept)
-            own = faults or Faults(site_processes=len(BUSES))
-            self.found = simulated.simulate_day(DAY, seed, own, attest=Shows(lies, policies))
+            patch.setattr(simulated, "World", RecordedWorld)
+            day_faults = faults or Faults(site_processes=len(BUSES))
+            self.day = simulated.simulate_day(
+                DAY, seed, day_faults, attest=AttestationSetup(lies, policies)
+            )
         (self._world,) = worlds
 
     def ballots(self, validator: str) -> dict[tuple[str, str], Admit]:
-        """By who said it and of whom, from one validator's records."""
+        """Return the ballots in one validator's records, by voter and subject."""
         machine: Any = self._world.machine(NodeId(validator))
-        said = {}
-        for octets in machine.replica.service.records:
-            record = msgspec.msgpack.decode(octets, type=Record)
+        ballots = {}
+        for data in machine.replica.service.records:
+            record = msgspec.msgpack.decode(data, type=Record)
             operation = decode_operation(record.operation)
             if isinstance(operation, Admit):
-                said[record.client, operation.who] = operation
-        return said
+                ballots[record.client, operation.who] = operation
+        return ballots
 
 
 @pytest.mark.parametrize(
@@ -125,99 +127,105 @@ class Run:
     ],
     ids=lambda lies: " and ".join(lies.values()),
 )
-def test_who_shows_wrong_evidence_is_refused_by_every_honest_validator(
+def test_every_honest_validator_rejects_invalid_evidence(
     lies: dict[str, str],
 ) -> None:
-    """A stolen edge key is worth nothing without the device that it was made in."""
+    """A stolen edge key is useless without the device that generated it."""
     run = Run(lies)
-    assert (run.found.outcome, run.found.violations) == ("converged", ())
-    assert run.found.result is not None
+    assert (run.day.outcome, run.day.violations) == ("converged", ())
+    assert run.day.result is not None
     refused = tuple(BUSES[int(node[-1]) - 1] for node in lies if node.startswith("site"))
-    assert run.found.result.excluded == refused
-    assert sum(amount for _, amount in run.found.result.payments) == 0
+    assert run.day.result.excluded == refused
+    assert sum(amount for _, amount in run.day.result.payments) == 0
     ballots = run.ballots("validator-2")
     for node, kind in lies.items():
-        who = node if node.startswith("worker") else f"site:{BUSES[int(node[-1]) - 1]}"
-        said = [ballots[validator, who] for validator in VALIDATORS]
-        assert [one.is_accepted for one in said] == [False] * 4
-        assert all(LIES[kind] in one.reason and len(one.evidence) == 32 for one in said)
-    honest = [one for (_, who), one in ballots.items() if who.endswith((":s", "worker-2"))]
+        subject = node if node.startswith("worker") else f"site:{BUSES[int(node[-1]) - 1]}"
+        votes = [ballots[validator, subject] for validator in VALIDATORS]
+        assert [ballot.is_accepted for ballot in votes] == [False] * 4
+        assert all(LIES[kind] in ballot.reason and len(ballot.evidence) == 32 for ballot in votes)
+    honest = [
+        ballot for (_, subject), ballot in ballots.items() if subject.endswith((":s", "worker-2"))
+    ]
     assert len(honest) == 8
-    assert all(one.is_accepted and "not hardware" in one.reason for one in honest)
+    assert all(ballot.is_accepted and "not hardware" in ballot.reason for ballot in honest)
 
 
-def test_a_day_of_attested_processes_ends_in_a_storm() -> None:
-    """Lost, repeated and late answers, and crashes, cost nobody his place."""
+def test_an_attested_day_finishes_under_network_faults() -> None:
+    """Lost, duplicated and late messages and crashes exclude nobody."""
     storm = WeatherFaults(loss=0.05, repeat=0.05, reorder=0.05, crash=0.001)
     crash = (Crash(node="validator-2", at_step=1), Crash(node="site-1", at_step=2))
     run = Run({}, Faults(weather=storm, crash=crash), seed=3)
-    assert (run.found.outcome, run.found.violations) == ("converged", ())
-    assert run.found.result is not None
-    assert run.found.result.excluded == ()
+    assert (run.day.outcome, run.day.violations) == ("converged", ())
+    assert run.day.result is not None
+    assert run.day.result.excluded == ()
 
 
-def test_one_validator_with_another_policy_neither_lets_in_nor_keeps_out() -> None:
-    """f of 3f + 1 may judge as they like."""
+def test_one_validator_with_another_policy_changes_no_admission() -> None:
+    """Up to f of 3f + 1 validators may vote arbitrarily."""
     revoking = msgspec.structs.replace(POLICY, revoked=Revoked(roots=POLICY.software_roots))
     run = Run({"site-4": "forged"}, policies={"validator-3": revoking})
-    assert run.found.outcome == "converged"
-    assert run.found.result is not None
-    assert run.found.result.excluded == ("c",)
+    assert run.day.outcome == "converged"
+    assert run.day.result is not None
+    assert run.day.result.excluded == ("c",)
     assert not run.ballots("validator-1")["validator-3", "site:a"].is_accepted
 
 
 def test_a_validator_with_forged_evidence_votes_no_more_and_the_day_ends() -> None:
-    """It goes on ordering, as one of the f that may be anything, and counts for nothing else."""
+    """It keeps ordering as one of the f faulty replicas, but its votes no longer count."""
     run = Run({"validator-4": "forged"})
-    assert (run.found.outcome, run.found.violations) == ("converged", ())
+    assert (run.day.outcome, run.day.violations) == ("converged", ())
     machine: Any = run._world.machine(NodeId("validator-1"))
     assert machine.replica.service.state.convicted == {"validator-4": "evidence refused"}
 
 
 class RevokingLater(PolicyAssessor):
-    """Take up a policy that revokes a root when everybody has been asked a while ago."""
+    """A verifier that switches to a policy with a revoked root during the day."""
 
     revoking = msgspec.structs.replace(POLICY)
     asked = 0
 
-    def ask(self, who: str, public_key: bytes) -> bytes | None:
+    def ask(self, subject: str, public_key: bytes) -> bytes | None:
         self.asked += 1
         if self.asked == 15:
             self.replace_policy(self.revoking)
-        return super().ask(who, public_key)
+        return super().ask(subject, public_key)
 
 
-def test_what_is_revoked_during_a_day_ends_a_sites_part_in_it() -> None:
-    """Whoever learns of a stolen root does not wait for tomorrow."""
+def test_a_revocation_during_the_day_excludes_the_site() -> None:
+    """The revocation of a stolen root takes effect immediately."""
     other = SoftwareProvider(Secret(bytes([7]) * 32), bytes(48))
     both = (*POLICY.software_roots, other.root_key.hex())
     policy = msgspec.structs.replace(POLICY, software_roots=both)
     revoked = Revoked(roots=(other.root_key.hex(),))
     RevokingLater.revoking = msgspec.structs.replace(policy, revoked=revoked)
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(Shows, "others", {"site-2": quote_by(other, lambda: NOW_S)})
+        patch.setattr(AttestationSetup, "others", {"site-2": quote_by(other, lambda: NOW_S)})
         patch.setattr(sys.modules[__name__], "PolicyAssessor", RevokingLater)
         slow = Faults(
             site_processes=len(BUSES), liar=(Liar(node="worker-1", kind="silent", since=3),)
         )
         policies = dict.fromkeys(VALIDATORS, policy)
         run = Run({}, slow, policies=policies)
-    assert (run.found.outcome, run.found.violations) == ("converged", ())
-    assert run.found.result is not None
-    assert run.found.result.excluded == ("a",)
-    assert sum(amount for _, amount in run.found.result.payments) == 0
+    assert (run.day.outcome, run.day.violations) == ("converged", ())
+    assert run.day.result is not None
+    assert run.day.result.excluded == ("a",)
+    assert sum(amount for _, amount in run.day.result.payments) == 0
     machine: Any = run._world.machine(NodeId("validator-1"))
     assert machine.view.bids.keys() >= {"site:b"}
     operations = [
-        decode_operation(msgspec.msgpack.decode(octets, type=Record).operation)
-        for octets in machine.replica.service.records
+        decode_operation(msgspec.msgpack.decode(data, type=Record).operation)
+        for data in machine.replica.service.records
     ]
-    told = [one for one in operations if isinstance(one, Admit) and one.who == "site:a"]
-    assert {True, False} == {one.is_accepted for one in told}
+    admissions = [
+        operation
+        for operation in operations
+        if isinstance(operation, Admit) and operation.who == "site:a"
+    ]
+    assert {True, False} == {ballot.is_accepted for ballot in admissions}
 
 
-def test_every_kind_of_wrong_evidence_can_be_played_and_others_are_named_at_once() -> None:
-    """Whoever writes a faults file corrects it in one go."""
+def test_every_kind_of_invalid_evidence_is_simulated_and_unknown_kinds_are_reported() -> None:
+    """The user can then correct the faults file in one pass."""
     assert set(LIES) == set(EVIDENCE)
     wrong = (
         WrongEvidence(node="site-1", kind="forged"),

@@ -1,4 +1,4 @@
-"""The ledger in any weather beside any liar: nobody honest forks, loses or waits for ever."""
+"""Under network faults and Byzantine replicas, the ledger is safe, durable and live."""
 
 import json
 import re
@@ -29,19 +29,19 @@ SEEDS = 120
 def test_honest_replicas_agree_lose_nothing_and_serve_everybody(
     simulation: Callable[[int], World],
 ) -> None:
-    """A fork pays somebody twice; a stall stops the day for all."""
+    """A fork would pay somebody twice, and a stall would stop the day for everybody."""
     report = sweep(simulation, range(SEEDS))
     assert report.seed_count == SEEDS
     assert report.step_count > 100 * SEEDS
 
 
 @pytest.mark.parametrize(("simulation", "seed"), [(with_lying_checkpoint, 100_282)])
-def test_seeds_that_were_red_once_stay_green(simulation: Callable[[int], World], seed: int) -> None:
+def test_regression_seeds_pass(simulation: Callable[[int], World], seed: int) -> None:
     """100282: a batch of an earlier view was left out of the journal after a state transfer."""
     sweep(simulation, [seed])
 
 
-def test_the_storm_is_one() -> None:
+def test_the_simulations_inject_crashes_view_changes_and_state_transfers() -> None:
     """Simulations in which nothing goes wrong prove nothing."""
     views = crashes = transfers = 0
     for seed in range(60):
@@ -66,23 +66,23 @@ CAUGHT_BY = {
 
 
 @pytest.mark.parametrize("mutation", MUTATIONS)
-def test_broken_replicas_are_found(mutation: str) -> None:
-    """Checkers that cannot fail are decoration: each known mistake turns a seed red."""
+def test_mutated_replicas_are_detected(mutation: str) -> None:
+    """The checkers must be able to fail, so each known bug has to violate one for some seed."""
     requests = 20 if mutation == "checkpoint not checked" else 6
     with MUTATIONS[mutation]():
         for adversary in CAUGHT_BY[mutation]:
-            found = 0
+            violations = 0
             for seed in range(150):
                 try:
                     ledger_world(adversary, seed, requests=requests)
                 except Violation:
-                    found += 1
+                    violations += 1
                     break
-            assert found, f"{mutation} is not seen beside {adversary}"
+            assert violations, f"{mutation} is not seen beside {adversary}"
 
 
-def test_a_quorum_of_two_survives_honest_weather() -> None:
-    """Why the cast is not optional: without a liar this mistake stays unseen on a calm network."""
+def test_a_quorum_of_two_survives_without_adversaries() -> None:
+    """Without an adversary, this bug is not detected on a fault-free network."""
     with MUTATIONS["quorum 2 of 4"]():
         for seed in range(30):
             ledger_world("honest", seed, weather=CALM)
@@ -113,13 +113,13 @@ def test_a_crash_at_any_persist_point_loses_nothing(late: int) -> None:
 
 
 def test_a_run_repeats_exactly() -> None:
-    """Otherwise a failing seed could not be looked at twice."""
+    """Otherwise a failing seed could not be replayed."""
     assert with_twins(5).digest == with_twins(5).digest
     assert with_all_honest(5).digest != with_all_honest(6).digest
 
 
 def test_a_failing_seed_says_how_to_replay_it() -> None:
-    """Whoever sees it red needs one command."""
+    """One command must be enough to reproduce a failure."""
     assert replay_command(with_twins, 7).startswith(
         "python -m veilgrid.runtime.simulator tests.support.ledger_runs:with_twins --seed 7"
         " --import-path"
@@ -127,7 +127,7 @@ def test_a_failing_seed_says_how_to_replay_it() -> None:
 
 
 def test_the_command_that_a_failing_seed_names_takes_the_same_steps() -> None:
-    """A command that replays something else would send whoever debugs astray."""
+    """A command that replays a different run would mislead debugging."""
     command = shlex.split(replay_command(with_twins, 5))
     done = subprocess.run(
         [sys.executable, *command[1:]], cwd=ROOT, capture_output=True, text=True, timeout=120
@@ -136,18 +136,18 @@ def test_the_command_that_a_failing_seed_names_takes_the_same_steps() -> None:
     assert json.loads(done.stdout)["digest"] == with_twins(5).digest
 
 
-def test_a_sweep_that_finds_something_names_seed_commit_and_command() -> None:
-    """The nightly run ends with that text; nobody is there to look at it."""
+def test_a_failing_sweep_reports_seed_commit_and_command() -> None:
+    """The nightly run is unattended, so this text is all that remains of a failure."""
     with MUTATIONS["vote before log"](), pytest.raises(Violation) as caught:
         sweep(with_all_honest, range(150))
     text = str(caught.value)
-    found = re.search(r"seed=(\d+) commit=\S+", text)
-    assert found is not None
-    assert replay_command(with_all_honest, int(found[1])) in text
+    match = re.search(r"seed=(\d+) commit=\S+", text)
+    assert match is not None
+    assert replay_command(with_all_honest, int(match[1])) in text
 
 
-def test_nights_are_long_enough() -> None:
-    """10,000 seeds and a million steps beside twins, by what `make nightly` passes on."""
+def test_the_nightly_sweep_is_large_enough() -> None:
+    """`make nightly` runs 10,000 seeds and a million steps against the twins adversary."""
     from tests.support import ledger_sweep
 
     recipe = (ROOT / "Makefile").read_text(encoding="utf-8")

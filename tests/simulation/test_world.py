@@ -1,4 +1,4 @@
-"""The simulator itself: one seed, one run; faults happen and are found."""
+"""The simulator is deterministic, injects faults and detects violations."""
 
 import dataclasses
 import json
@@ -59,14 +59,14 @@ COUNT, TOTAL = 8, 36
 A, B = NodeId("a"), NodeId("b")
 
 
-def agreeing(seed: int, weather: Weather = CALM, rounds: int = 20, **more: Any) -> World:
+def agreeing(seed: int, weather: Weather = CALM, rounds: int = 20, **options: Any) -> World:
     builds = {name: lambda _, name=name: Agreement(name, NAMES, rounds) for name in NAMES}
-    return World(builds, seed, weather, messages=MESSAGES, **more)
+    return World(builds, seed, weather, messages=MESSAGES, **options)
 
 
-def counting(seed: int, weather: Weather = CALM, **more: Any) -> World:
+def counting(seed: int, weather: Weather = CALM, **options: Any) -> World:
     builds = {COUNTER: Counter, CLIENT: lambda _: Client(COUNTER, COUNT)}
-    return World(builds, seed, weather, messages=MESSAGES, **more)
+    return World(builds, seed, weather, messages=MESSAGES, **options)
 
 
 def is_answered(world: World) -> bool:
@@ -74,7 +74,7 @@ def is_answered(world: World) -> bool:
 
 
 class Honest(Checker):
-    """The counter answers only what it has on disk, and the client gets the right total."""
+    """Check that the counter replies only after persisting, and that the total is right."""
 
     def __init__(self) -> None:
         self._durable: set[int] = set()
@@ -92,7 +92,7 @@ class Honest(Checker):
 
 
 def any_weather(seed: int) -> World:
-    """Safety in any weather; then calm, and the client is answered within a step budget."""
+    """Check safety under random faults, and liveness within a step budget once they stop."""
     world = counting(seed, Weather.draw(random.Random(seed)), checkers=[Honest()])
     world.run(300, until=is_answered)
     world.heal()
@@ -101,7 +101,7 @@ def any_weather(seed: int) -> World:
     return world
 
 
-def test_a_durable_counter_is_right_in_any_weather_and_answers_when_it_is_calm() -> None:
+def test_a_durable_counter_is_safe_under_faults_and_live_without_them() -> None:
     report = sweep(any_weather, range(300))
     assert report.seed_count == 300
     assert report.crash_count > 50, "the weather was rough"
@@ -144,7 +144,7 @@ def test_the_same_seed_takes_the_same_steps_in_another_process() -> None:
 
 
 def test_every_crash_point_leaves_the_counter_right() -> None:
-    """Crash before and after each record, one at a time: no place is left to chance."""
+    """Crash before and after each record in turn, so that every point is covered."""
     calm = counting(0)
     assert calm.run(1000, until=is_answered)
     points = 2 * calm.persist_count(COUNTER)
@@ -157,14 +157,14 @@ def test_every_crash_point_leaves_the_counter_right() -> None:
 
 
 class Forgetful(Counter):
-    """Answers before it has persisted."""
+    """A faulty counter that replies before it has persisted."""
 
     def handle(self, event: Event) -> list[Effect]:
         return sorted(super().handle(event), key=lambda effect: isinstance(effect, Persist))
 
 
 class Careless(Counter):
-    """Does not know what it has counted already."""
+    """A faulty counter that does not detect duplicates."""
 
     def handle(self, event: Event) -> list[Effect]:
         self._seen.clear()
@@ -190,9 +190,9 @@ def careless_counter(seed: int) -> World:
 @pytest.mark.parametrize("simulation", [forgetful_counter, careless_counter])
 def test_a_broken_counter_is_found_and_the_report_says_how_to_replay(simulation: Any) -> None:
     """A simulator that never finds anything proves nothing."""
-    with pytest.raises(Violation) as found:
+    with pytest.raises(Violation) as caught:
         sweep(simulation, range(50))
-    text = str(found.value)
+    text = str(caught.value)
     assert "seed=" in text
     assert "commit=" in text
     target = f"{simulation.__module__}:{simulation.__name__}"
@@ -222,7 +222,7 @@ def test_the_replay_of_a_failing_seed_fails_and_says_so() -> None:
 
 
 class Talker:
-    """Say numbers to the other one, note what is heard and when a timer fires."""
+    """A machine that sends numbers to a peer and records its messages and timers."""
 
     def __init__(self, to: NodeId, count: int) -> None:
         self._to, self._count = to, count
@@ -247,7 +247,7 @@ def heard(weather: Weather, seed: int = 5, count: int = 400) -> list[int]:
     return world.machine(B).heard
 
 
-def test_each_kind_of_weather_does_what_it_says() -> None:
+def test_each_network_fault_has_its_specified_effect() -> None:
     slow = dataclasses.replace(CALM, delay_min_ns=1000, delay_max_ns=1000)
     everything = list(range(400))
     assert heard(slow) == everything
@@ -276,7 +276,7 @@ def test_a_partition_separates_its_sides_and_nothing_else() -> None:
     assert all(world.decided(name) for name in NAMES)
 
 
-def test_partitions_of_the_weather_come_and_go() -> None:
+def test_random_partitions_start_and_heal() -> None:
     weather = Weather(partition_probability=0.5)
     blocked = 0
     for seed in range(20):
@@ -298,7 +298,7 @@ def test_only_the_core_hears_each_other_after_healing() -> None:
     assert asking.decided(A) == []
 
 
-def test_timers_of_a_former_life_and_replaced_timers_do_not_fire() -> None:
+def test_timers_from_before_a_crash_and_replaced_timers_do_not_fire() -> None:
     class Sleeper(Talker):
         def handle(self, event: Event) -> list[Effect]:
             super().handle(event)
@@ -314,7 +314,7 @@ def test_timers_of_a_former_life_and_replaced_timers_do_not_fire() -> None:
     assert world.machine(A).fired == ["b", "a"]
 
 
-def test_what_a_former_life_computed_does_not_come_back() -> None:
+def test_a_job_from_before_a_crash_is_not_delivered() -> None:
     class Thinker(Talker):
         def handle(self, event: Event) -> list[Effect]:
             match event:
@@ -332,7 +332,7 @@ def test_what_a_former_life_computed_does_not_come_back() -> None:
     assert world.decided(A) == [1]
 
 
-def test_the_digest_covers_what_was_said_and_not_only_that_it_was() -> None:
+def test_the_digest_covers_the_contents_of_messages() -> None:
     class Sayer(Talker):
         def handle(self, event: Event) -> list[Effect]:
             return [Send(B, Vote(1, self._count))] if event == TimerFired(START) else []
@@ -359,7 +359,7 @@ def test_skewed_clocks_run_at_their_own_rate() -> None:
     assert len(times) == 10
 
 
-def test_no_more_nodes_are_down_than_the_weather_allows() -> None:
+def test_no_more_nodes_are_down_than_the_fault_model_allows() -> None:
     weather = Weather(step_crash_probability=0.2, crashed_max=2)
     world, most = agreeing(1, weather, rounds=10**6), 0
     for _ in range(2000):
@@ -370,9 +370,9 @@ def test_no_more_nodes_are_down_than_the_weather_allows() -> None:
 
 
 def test_a_receiver_gets_its_own_copy_of_a_message() -> None:
-    """On a real wire nobody can change what somebody else holds."""
+    """As on a real network, a sender cannot modify a message after sending it."""
     payload = bytearray(b"before")
-    got: list[Any] = []
+    received: list[Any] = []
 
     class Sender(Talker):
         def handle(self, event: Event) -> list[Effect]:
@@ -381,13 +381,13 @@ def test_a_receiver_gets_its_own_copy_of_a_message() -> None:
     class Receiver(Talker):
         def handle(self, event: Event) -> list[Effect]:
             if isinstance(event, Received):
-                got.append(event.message)
+                received.append(event.message)
             return []
 
     world = World({A: lambda _: Sender(B, 0), B: lambda _: Receiver(A, 0)}, 1, messages=MESSAGES)
     world.run(100)
     payload[:] = b"after!"
-    assert bytes(got[0].payload) == b"before"
+    assert bytes(received[0].payload) == b"before"
 
 
 def test_canaries_are_found_in_every_form_and_not_by_chance() -> None:
@@ -421,10 +421,10 @@ def test_a_canary_in_a_message_is_found_by_the_world_and_not_printed() -> None:
 
     checkers = [NoSecretOnWire({"reading": canary})]
     leaking = World({A: lambda _: Leaker(B, 0)}, 1, checkers=checkers)
-    with pytest.raises(Violation) as found:
+    with pytest.raises(Violation) as caught:
         leaking.run(10)
-    assert "reading" in str(found.value)
-    assert str(canary) not in str(found.value)
+    assert "reading" in str(caught.value)
+    assert str(canary) not in str(caught.value)
 
 
 def test_disagreement_and_lost_promises_are_violations() -> None:
@@ -456,7 +456,7 @@ def test_a_bug_in_a_machine_is_reported_with_its_seed() -> None:
 
 
 def test_the_simulator_takes_fifty_thousand_steps_a_second() -> None:
-    """Nights are short: steps not simulated are faults not found. Best of five tries."""
+    """A slow simulator finds fewer faults per night. The best of five runs counts."""
 
     def rate() -> float:
         world = agreeing(1, rounds=500)

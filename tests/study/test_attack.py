@@ -1,4 +1,4 @@
-"""The paper's manipulations end as they must under each scheme, and as the money says."""
+"""The paper's attacks have the expected outcome and monetary gain under each scheme."""
 
 from dataclasses import replace
 
@@ -28,7 +28,7 @@ EXPECTED = {
     "refusing-site": dict.fromkeys(("neighbour", "neighbour-ledger"), "stalled")
     | dict.fromkeys(("central", "ledger", "exchange", "masked"), "contained"),
 }
-"""What must come out; whatever is not named is prevented."""
+"""The expected outcomes. Every case that is not listed is prevented."""
 
 _PLANS: dict[tuple[str, str], DayPlan] = {}
 
@@ -42,40 +42,40 @@ def honest(name: str, scheme: str) -> DayPlan:
 
 @pytest.mark.parametrize("scheme", [s for s in ATTACKED if s != "sealed"])  # in tests/sealed
 @pytest.mark.parametrize("case", CASES)
-def test_each_case_ends_as_it_must_under_each_scheme(case: str, scheme: str) -> None:
-    """A prevented attack that paid, or a success without gain, would be a story."""
-    found = attack_plan(honest("six-bus", scheme), case, SeededRandomness(1))
-    assert found.outcome == EXPECTED[case].get(scheme, "prevented"), found
-    if found.outcome == "succeeded":
-        assert found.attacker_gain > 0.01
-        assert found.culprit is None
+def test_each_attack_has_the_expected_outcome_under_each_scheme(case: str, scheme: str) -> None:
+    """The outcome must be consistent with the attacker's gain."""
+    result = attack_plan(honest("six-bus", scheme), case, SeededRandomness(1))
+    assert result.outcome == EXPECTED[case].get(scheme, "prevented"), result
+    if result.outcome == "succeeded":
+        assert result.attacker_gain > 0.01
+        assert result.culprit is None
     else:
-        assert found.attacker_gain <= 0.01
-    if case == "refusing-site" and found.outcome in ("stalled", "contained"):
-        assert found.cost_change_percent > 0.0
-    if found.outcome == "stalled":
+        assert result.attacker_gain <= 0.01
+    if case == "refusing-site" and result.outcome in ("stalled", "contained"):
+        assert result.cost_change_percent > 0.0
+    if result.outcome == "stalled":
         alone = honest("six-bus", scheme)
         base = alone.cost or 1.0
-        assert found.cost_change_percent == pytest.approx(
+        assert result.cost_change_percent == pytest.approx(
             100.0 * (alone.cost_alone - base) / abs(base)
         )
 
 
 def test_verification_is_what_prevents_the_dispatcher(monkeypatch: pytest.MonkeyPatch) -> None:
-    """With a council that waves everything through, the favoured plan must get recorded."""
+    """If validators accept everything, the favoured plan must succeed."""
     monkeypatch.setattr("veilgrid.masked.variants.plain_ledger.plan_refusal", lambda *_: "")
-    found = attack_plan(honest("six-bus", "ledger"), "colluding-dispatcher", SeededRandomness(1))
-    assert found.outcome == "succeeded"
-    assert found.culprit is None
+    result = attack_plan(honest("six-bus", "ledger"), "colluding-dispatcher", SeededRandomness(1))
+    assert result.outcome == "succeeded"
+    assert result.culprit is None
 
 
 @pytest.mark.parametrize("scheme", ["neighbour", "central", "ledger"])
 def test_the_published_day_shows_the_published_pattern(scheme: str) -> None:
-    """Sizes are set beside the published ones in docs/protocols/masked.md."""
+    """docs/protocols/masked.md compares these amounts with the published ones."""
     plan = honest("06", scheme)
     by_case = {case: attack_plan(plan, case, SeededRandomness(1)) for case in CASES}
-    for case, found in by_case.items():
-        assert found.outcome == EXPECTED[case].get(scheme, "prevented"), found
+    for case, result in by_case.items():
+        assert result.outcome == EXPECTED[case].get(scheme, "prevented"), result
     if scheme == "neighbour":
         assert 50.0 < by_case["dishonest-site"].attacker_gain < 1000.0
     if scheme == "central":
@@ -89,24 +89,24 @@ def test_the_attacker_may_be_named() -> None:
     plan = honest("six-bus", "neighbour")
     day: Day = plan.day
     other = next(i for i in range(len(day.sites)) if i != default_site(day, "dishonest-site"))
-    found = attack_plan(plan, "dishonest-site", SeededRandomness(1), other)
-    assert found.site == str(day.sites[other].name)
+    result = attack_plan(plan, "dishonest-site", SeededRandomness(1), other)
+    assert result.site == str(day.sites[other].name)
 
 
-# The audit: attacks on what roles hold.
+# The audit attacks the view of each role.
 
 
-def by_name(found, *, options: bool = False):
-    return {(r.quantity, r.role): r for r in found.recovered if r.options is options}
+def by_name(result, *, options: bool = False):
+    return {(r.quantity, r.role): r for r in result.recovered if r.options is options}
 
 
-def test_an_audit_of_masking_recovers_what_security_says() -> None:
-    """Were the audit weaker than the attacks known, it would promise what masking cannot keep."""
+def test_the_audit_of_masking_recovers_the_documented_leaks() -> None:
+    """An audit weaker than the known attacks would overstate the privacy of masking."""
     plan = honest("six-bus", "exchange")
     day = plan.day
     site = next(i for i, s in enumerate(day.sites) if s.name == "village")
-    found = audit(plan, site, SeededRandomness(3), "masked")
-    plain, on = by_name(found), by_name(found, options=True)
+    result = audit(plan, site, SeededRandomness(3), "masked")
+    plain, on = by_name(result), by_name(result, options=True)
     identity = plain["slack identity, all sites", "worker"]
     assert identity.share_recovered == 1.0
     assert identity.max_error <= 1e-9
@@ -129,8 +129,8 @@ def test_an_audit_of_masking_recovers_what_security_says() -> None:
     assert on["which rows are decoys", "worker"].share_recovered >= 0.75
 
 
-def test_the_public_reads_energies_off_payments_where_the_tariff_is_flat() -> None:
-    """The attack has to find what there is: under one price a payment is an energy."""
+def test_payments_reveal_energies_under_a_flat_tariff() -> None:
+    """As a control, the attack must succeed if a single price makes payments proportional."""
     scenario = open_scenario("six-bus")
     day = scenario.day()
     flat = replace(day, buy=np.full_like(day.buy, 40.0), sell=np.full_like(day.sell, 40.0))
@@ -146,11 +146,11 @@ def test_the_public_reads_energies_off_payments_where_the_tariff_is_flat() -> No
 
 @pytest.mark.parametrize("has_limits", [True, False])
 @pytest.mark.parametrize("name", ["village", "solar-park"])
-def test_lengths_tell_devices(name: str, has_limits: bool) -> None:
-    """With and without reactive power among the variables, for sites with and without storage."""
+def test_message_lengths_reveal_the_devices(name: str, has_limits: bool) -> None:
+    """This holds with and without reactive power, and with and without storage."""
     day = open_scenario("six-bus").day()
-    found = next((s for s in day.sites if s.name == name), None)
-    site = found or day.sites[day.flexible[-1]]
+    named_site = next((s for s in day.sites if s.name == name), None)
+    site = named_site or day.sites[day.flexible[-1]]
     form = site_form(site, 1.0, 1.0 if has_limits else 0.0)
     problem = draw_mask(form.problem, SeededRandomness(1)).masked()
     count = day.interval_count
@@ -159,23 +159,23 @@ def test_lengths_tell_devices(name: str, has_limits: bool) -> None:
 
 
 @pytest.mark.parametrize("scheme", [s for s in AUDITED if s not in ("masked", "sealed")])
-def test_an_audit_scores_what_each_scheme_shows(scheme: str) -> None:
+def test_the_audit_scores_the_leakage_of_each_scheme(scheme: str) -> None:
     plan = honest("six-bus", scheme)
     site = next(i for i, s in enumerate(plan.day.sites) if s.name == "village")
-    found = by_name(audit(plan, site, SeededRandomness(3)))
+    rows = by_name(audit(plan, site, SeededRandomness(3)))
     if scheme in ("central", "ledger", "neighbour-ledger"):
-        assert all(row.share_recovered == 1.0 for row in found.values())
+        assert all(row.share_recovered == 1.0 for row in rows.values())
     elif scheme == "alone":
-        assert all(row.share_recovered == 0.0 for row in found.values())
+        assert all(row.share_recovered == 0.0 for row in rows.values())
     else:
         whole = "coordinator" if scheme == "exchange" else "all neighbours together"
-        assert found["net demand", whole].share_recovered == 1.0
-        assert found["net demand", whole].max_error <= EXACT
-        assert found["cost coefficients", "neighbour"].share_recovered == 0.0
+        assert rows["net demand", whole].share_recovered == 1.0
+        assert rows["net demand", whole].max_error <= EXACT
+        assert rows["cost coefficients", "neighbour"].share_recovered == 0.0
 
 
 def test_a_site_is_recognised_on_another_day() -> None:
-    """Forecasts and loads differ, masks are fresh; devices and their costs stay."""
+    """Forecasts, loads and masks differ, but the devices and their costs are the same."""
     plan, other = honest("06", "exchange"), yingkou("07").day()
     day = plan.day
     site = max(day.flexible, key=lambda i: len(day.sites[i].linear))

@@ -1,4 +1,4 @@
-"""Tables as spreadsheets, meters and people write them: the same rows, or a refusal with cause."""
+"""Tables in any common format give the same rows, or are rejected with a reason."""
 
 import gzip
 import io
@@ -27,32 +27,32 @@ FLEET = ("device", "capacity_kw", "failure_probability")
 
 
 def read(
-    data: bytes | str, wanted: Wanted | Sequence[str] = FLEET, optional: Sequence[str] = ()
+    data: bytes | str, schema: Wanted | Sequence[str] = FLEET, optional: Sequence[str] = ()
 ) -> tuple[list[dict[str, str]], Notes]:
-    """Return the rows of a table and what was noted."""
+    """Return the rows of a table and its errors and warnings."""
     notes = Notes()
     contents = data.encode() if isinstance(data, str) else data
-    table = read_table("table.csv", contents, wanted, notes, optional)
+    table = read_table("table.csv", contents, schema, notes, optional)
     return [dict(row.cells) for row in table.rows] if table else [], notes
 
 
 @dataclass(frozen=True)
-class Odd:
-    """A cell of a workbook that is more than text or number."""
+class RawCell:
+    """A workbook cell with custom attributes, such as a formula or a style."""
 
     attributes: str
     inner: str
 
 
-PERCENT = Odd('s="1"', "<v>0.125</v>")
-"""What people see as 12.5 %."""
+PERCENT = RawCell('s="1"', "<v>0.125</v>")
+"""A cell that is displayed as 12.5 %."""
 
 
 def workbook(sheets: dict[str, Sequence[Sequence[object]]]) -> bytes:
     """Write a workbook, numbers as numbers."""
 
     def cell(place: str, value: object) -> str:
-        if isinstance(value, Odd):
+        if isinstance(value, RawCell):
             return f'<c r="{place}" {value.attributes}>{value.inner}</c>'
         if isinstance(value, int | float | Decimal):
             return f'<c r="{place}"><v>{value}</v></c>'
@@ -121,7 +121,7 @@ def workbook(sheets: dict[str, Sequence[Sequence[object]]]) -> bytes:
 
 @dataclass(frozen=True)
 class Form:
-    """How a table is written."""
+    """The format in which a table is written."""
 
     separator: str
     mark: str
@@ -168,17 +168,17 @@ ROWS = st.lists(
 )
 
 
-def spelt(value: Decimal, form: Form) -> str:
+def format_number(value: Decimal, form: Form) -> str:
     """Write a number in a form: 1234.5 may be 1.234,5."""
     thousands = {"other": "," if form.mark == "." else "."}.get(form.thousands, form.thousands)
-    if form.encoding == "cp1252":  # which has one kind of fixed space
+    if form.encoding == "cp1252":  # It has only one kind of no-break space.
         thousands = thousands.replace("\u202f", "\xa0")
     text = f"{value.normalize():,f}".replace(",", "T").replace(".", form.mark)
     return text.replace("T", thousands)
 
 
 def table_in(form: Form, rows: list[tuple[str, Decimal, Decimal]]) -> tuple[bytes, list[str]]:
-    """Write a fleet in a form; return the file and its cells with numbers as they stand in it."""
+    """Write a fleet in a format, and return the file and the texts of its numeric cells."""
     in_sheet = form.separator == "workbook"
     unit = "MW" if form.megawatts else "kW"
     share = "%" if form.percent in (1, 2) else "-"
@@ -203,9 +203,9 @@ def table_in(form: Form, rows: list[tuple[str, Decimal, Decimal]]) -> tuple[byte
         part = probability * 100 if form.percent in (1, 2) else probability
         is_plain = form.percent != 2 or form.header == 4
         if in_sheet:
-            lines.append([name, size, part if is_plain else f"{spelt(part, form)} %"])
+            lines.append([name, size, part if is_plain else f"{format_number(part, form)} %"])
             continue
-        texts = [spelt(size, form), spelt(part, form)]
+        texts = [format_number(size, form), format_number(part, form)]
         cells += texts
         lines.append([name, texts[0], texts[1] if is_plain else f"{texts[1]} %"])
         lines += [[]] * form.gap
@@ -235,24 +235,24 @@ def test_a_table_is_the_same_in_every_form_or_the_cause_is_named(
     form: Form, rows: list[tuple[str, Decimal, Decimal]]
 ) -> None:
     data, cells = table_in(form, rows)
-    found, notes = read(data)
+    parsed, notes = read(data)
     assert notes.findings == []
-    assert [row["device"] for row in found] == [name for name, _, _ in rows]
+    assert [row["device"] for row in parsed] == [name for name, _, _ in rows]
     undecided = {text for text in cells if re.fullmatch(r"[1-9]\d{0,2}[.,]\d{3}", text)}
-    for row, (_, capacity, probability) in zip(found, rows, strict=True):
+    for row, (_, capacity, probability) in zip(parsed, rows, strict=True):
         for column, right in (("capacity_kw", capacity), ("failure_probability", probability)):
             value, problem = number(row[column])
             if problem:
                 assert undecided, row[column]
                 assert " or " in problem
             elif undecided and (form.separator, form.mark) == (",", ","):
-                # Commas between cells and nothing else to go by: the form of the documentation.
+                # Without other evidence, a comma-separated file has decimal points, as documented.
                 assert value == pytest.approx(float(right), rel=1e-12) or "." in row[column]
             else:
                 assert value == pytest.approx(float(right), rel=1e-12)
 
 
-# -- what has one meaning is read ------------------------------------------------------------------
+# -- unambiguous input is read
 
 READINGS = ("source", "value", "tier")
 
@@ -286,7 +286,7 @@ def test_a_number_with_one_reading_is_that_number(text: str, value: float) -> No
 @pytest.mark.parametrize(
     "text", ["04.05.2026", "12:30", "1 2 3", "1,2,3", "10 km", "about 12", "#N/A"]
 )
-def test_what_is_no_number_stays_none(text: str) -> None:
+def test_text_that_is_not_a_number_is_reported(text: str) -> None:
     rows, _ = read(f"device;capacity_kw;failure_probability\nA;{text};0\n")
     assert text in number(rows[0]["capacity_kw"])[1]
 
@@ -294,20 +294,22 @@ def test_what_is_no_number_stays_none(text: str) -> None:
 @pytest.mark.parametrize(
     ("other", "value"), [("10,5", 1250), ("10.5", 1.25), ("0,125", 1250), ("2.000.000", 1250)]
 )
-def test_other_cells_say_what_a_point_before_three_digits_is(other: str, value: float) -> None:
+def test_other_cells_decide_whether_a_point_is_a_thousands_separator(
+    other: str, value: float
+) -> None:
     rows, _ = read(f"device;capacity_kw;failure_probability\nA;1.250;0\nB;{other};0\n")
     assert number(rows[0]["capacity_kw"])[0] == value
 
 
-def test_where_no_cell_says_it_both_readings_are_named() -> None:
+def test_an_undecidable_number_is_reported_with_both_readings() -> None:
     rows, _ = read("device;capacity_kw;failure_probability\nA;1.250;0\n")
     assert "1.250 or 1250" in number(rows[0]["capacity_kw"])[1]
     rows, _ = read('device,capacity_kw,failure_probability\nA,"1,250",0\n')
     assert "1250 or 1.250" in number(rows[0]["capacity_kw"])[1]
 
 
-def test_the_form_of_the_documentation_has_decimal_points_without_proof() -> None:
-    """Who writes commas between cells writes 1.250 for one and a quarter."""
+def test_a_comma_separated_file_has_decimal_points_by_default() -> None:
+    """In a comma-separated file, 1.250 means one and a quarter."""
     rows, notes = read("device,capacity_kw,failure_probability\nA,1.250,0\n")
     assert number(rows[0]["capacity_kw"]) == (1.25, "")
     assert notes.remarks == []
@@ -315,19 +317,19 @@ def test_the_form_of_the_documentation_has_decimal_points_without_proof() -> Non
 
 def test_wide_columns_find_their_names_and_units() -> None:
     buses = ("home-1", "M\u00fchle", "station", "Home 2")
-    wanted = Wanted(required=("interval",), names=buses, unit="MW", written={"*": "kW"}, hours=0.25)
+    schema = Wanted(required=("interval",), names=buses, unit="MW", written={"*": "kW"}, hours=0.25)
     header = "interval;HOME 1;Mu\u0308hle [MW];station (kWh);Home\u00a02;Home 3"
-    rows, notes = read(f"{header}\n0;500;0,25;2;1;9\n", wanted)
+    rows, notes = read(f"{header}\n0;500;0,25;2;1;9\n", schema)
     assert notes.findings == []
     assert list(rows[0]) == ["interval", *buses, "Home 3"]
     values = [number(rows[0][bus])[0] for bus in buses]
     assert values == pytest.approx([0.5, 0.25, 0.008, 0.001])
 
 
-def test_a_column_that_may_be_two_buses_is_refused() -> None:
-    wanted = Wanted(required=("interval",), names=("home-1", "home 1"), unit="MW")
-    _, notes = read("interval,Home_1\n0,1\n", wanted)
-    assert [one.where for one in notes.findings] == ["table.csv row 1, column Home_1"]
+def test_a_column_that_matches_two_buses_is_rejected() -> None:
+    schema = Wanted(required=("interval",), names=("home-1", "home 1"), unit="MW")
+    _, notes = read("interval,Home_1\n0,1\n", schema)
+    assert [finding.where for finding in notes.findings] == ["table.csv row 1, column Home_1"]
     assert "home 1 or home-1" in notes.findings[0].problem
 
 
@@ -335,28 +337,28 @@ def test_a_column_that_may_be_two_buses_is_refused() -> None:
     ("header", "price"),
     [("buy [ct/kWh]", 250), ("buy (EUR/kWh)", 25000), ("Buy \u20ac/MWh", 25), ("buy", 25)],
 )
-def test_prices_are_handed_out_per_megawatt_hour(header: str, price: float) -> None:
-    wanted = Wanted(required=("interval", "buy"), currency="EUR")
-    rows, notes = read(f"interval,{header}\n0,25\n", wanted)
+def test_prices_are_converted_to_currency_per_megawatt_hour(header: str, price: float) -> None:
+    schema = Wanted(required=("interval", "buy"), currency="EUR")
+    rows, notes = read(f"interval,{header}\n0,25\n", schema)
     assert notes.findings == []
     assert number(rows[0]["buy"])[0] == price
 
 
-def test_another_currency_is_no_price_of_the_scenario() -> None:
-    wanted = Wanted(required=("interval", "buy"), currency="EUR")
-    _, notes = read("interval,buy [USD/MWh]\n0,25\n", wanted)
+def test_a_price_in_another_currency_is_rejected() -> None:
+    schema = Wanted(required=("interval", "buy"), currency="EUR")
+    _, notes = read("interval,buy [USD/MWh]\n0,25\n", schema)
     assert notes.findings
-    rows, _ = read("interval,buy\n0,25 $\n", wanted)
+    rows, _ = read("interval,buy\n0,25 $\n", schema)
     assert "25 $" in number(rows[0]["buy"])[1]
 
 
-def test_readings_share_the_unit_that_one_of_them_says() -> None:
-    wanted = Wanted(required=("source", "value", "upper"), alike=("value", "upper"))
-    rows, _ = read("source,value [kWh],upper (Wh)\nA,1.5,20000\n", wanted)
+def test_related_columns_share_the_unit_that_one_of_them_states() -> None:
+    schema = Wanted(required=("source", "value", "upper"), alike=("value", "upper"))
+    rows, _ = read("source,value [kWh],upper (Wh)\nA,1.5,20000\n", schema)
     assert [number(rows[0][name])[0] for name in ("value", "upper")] == [1.5, 20]
 
 
-def test_the_sheet_with_the_table_is_read_and_said() -> None:
+def test_the_sheet_with_the_table_is_read_and_named_in_a_warning() -> None:
     table = [["Fleet of May"], [], [*FLEET], ["A", 1.125, 0.02]]
     rows, notes = read(workbook({"Notes": [["made by us"]], "Data": table}))
     assert number(rows[0]["capacity_kw"]) == (1.125, "")
@@ -366,7 +368,7 @@ def test_the_sheet_with_the_table_is_read_and_said() -> None:
 
 
 @pytest.mark.parametrize("header", ["failure_probability", "Failure probability (%)"])
-def test_per_cent_of_a_workbook_is_what_people_see(header: str) -> None:
+def test_percent_cells_of_a_workbook_are_read_as_displayed(header: str) -> None:
     rows, _ = read(workbook({"Data": [[*FLEET[:2], header], ["A", 1, PERCENT]]}))
     assert number(rows[0]["failure_probability"]) == (0.125, "")
 
@@ -374,11 +376,11 @@ def test_per_cent_of_a_workbook_is_what_people_see(header: str) -> None:
 @pytest.mark.parametrize(
     ("cell", "shown"),
     [
-        (Odd('t="e"', "<f>1/0</f><v>#DIV/0!</v>"), "#DIV/0!"),
-        (Odd("", "<f>1+1</f><v></v>"), "a formula without its result"),
+        (RawCell('t="e"', "<f>1/0</f><v>#DIV/0!</v>"), "#DIV/0!"),
+        (RawCell("", "<f>1+1</f><v></v>"), "a formula without its result"),
     ],
 )
-def test_a_cell_without_a_value_is_not_an_empty_one(cell: Odd, shown: str) -> None:
+def test_a_cell_without_a_value_is_not_an_empty_one(cell: RawCell, shown: str) -> None:
     rows, _ = read(workbook({"Data": [[*FLEET], ["A", cell, 0], ["B", 1, 0]]}))
     assert shown in number(rows[0]["capacity_kw"])[1]
 
@@ -390,22 +392,22 @@ def test_a_number_without_the_unit_of_its_neighbours_is_unclear() -> None:
     assert number(rows[3]["value"]) == (0, "")
 
 
-def test_a_title_and_an_index_above_and_beside_are_said_and_not_read() -> None:
+def test_a_title_and_an_index_column_are_skipped_with_a_warning() -> None:
     text = "sep=,\nFleet\n,device,capacity_kw,failure_probability\n0,A,1,0\n"
     rows, notes = read(text)
     assert [row["device"] for row in rows] == ["A"]
     assert notes.findings == []
-    told = " ".join(map(str, notes.remarks))
-    assert all(what in told for what in ("row 3: is the header", "has no name"))
+    warnings = " ".join(map(str, notes.remarks))
+    assert all(phrase in warnings for phrase in ("row 3: is the header", "has no name"))
 
 
-def test_comments_are_no_data_wherever_they_stand() -> None:
+def test_comments_are_skipped_anywhere() -> None:
     text = "# device, capacity_kw, failure_probability: of 2026, 3 in all\n"
     text += "device,capacity_kw,failure_probability\nA,1,0\n# spare ones, 2\n#B,1,0\nC,2,0\n"
     rows, notes = read(text)
     assert [row["device"] for row in rows] == ["A", "C"]
     assert notes.findings == []
-    assert [one.where for one in notes.remarks] == ["table.csv row 5"]
+    assert [remark.where for remark in notes.remarks] == ["table.csv row 5"]
 
 
 def test_names_that_all_begin_with_a_number_sign_are_names() -> None:
@@ -414,7 +416,7 @@ def test_names_that_all_begin_with_a_number_sign_are_names() -> None:
     assert notes.remarks == []
 
 
-# -- what has two meanings, or none, is named ------------------------------------------------------
+# -- ambiguous or invalid input is rejected
 
 
 @pytest.mark.parametrize(
@@ -427,9 +429,9 @@ def test_names_that_all_begin_with_a_number_sign_are_names() -> None:
         ("A,1,0\nTotal,1,0", "row 3", "is a row of totals"),
     ],
 )
-def test_a_row_that_does_not_fit_is_named(text: str, where: str, problem: str) -> None:
+def test_a_malformed_row_is_reported(text: str, where: str, problem: str) -> None:
     _, notes = read(f"{','.join(FLEET)}\n{text}\n")
-    assert [one.where for one in notes.findings] == [f"table.csv {where}"]
+    assert [finding.where for finding in notes.findings] == [f"table.csv {where}"]
     assert problem in notes.findings[0].problem
 
 
@@ -445,21 +447,22 @@ def test_a_row_that_does_not_fit_is_named(text: str, where: str, problem: str) -
         ("device,capacity,failure_probability\n,kWh,-", "capacity", "a unit that capacity_kw"),
     ],
 )
-def test_a_header_with_two_meanings_is_refused(header: str, column: str, problem: str) -> None:
+def test_an_ambiguous_header_is_rejected(header: str, column: str, problem: str) -> None:
     _, notes = read(f"{header}\nA,1,0,2\n")
     assert any(
-        one.where.endswith(f"column {column}") and problem in one.problem for one in notes.findings
+        finding.where.endswith(f"column {column}") and problem in finding.problem
+        for finding in notes.findings
     )
 
 
-def test_a_misspelt_optional_column_is_a_fault_and_a_further_one_a_remark() -> None:
+def test_a_misspelt_optional_column_is_an_error_and_an_unknown_one_a_warning() -> None:
     notes = Notes()
     text = b"source,value,reliabilty,comment\nA,1,1,new\n"
     table = read_table("table.csv", text, ("source", "value"), notes, ("reliability",))
     assert table is not None
     check_strangers(table, ("source", "value", "reliability"), notes)
-    assert [one.where for one in notes.findings] == ["table.csv row 1, column reliabilty"]
-    assert [one.where for one in notes.remarks] == ["table.csv row 1, column comment"]
+    assert [finding.where for finding in notes.findings] == ["table.csv row 1, column reliabilty"]
+    assert [remark.where for remark in notes.remarks] == ["table.csv row 1, column comment"]
 
 
 @pytest.mark.parametrize(
@@ -482,13 +485,13 @@ def test_a_misspelt_optional_column_is_a_fault_and_a_further_one_a_remark() -> N
         ("device\nCaf\u00e9\n".encode() + "M\u00fchle\n".encode("cp1252"), "other rows are"),
     ],
 )
-def test_a_file_that_is_no_table_gets_one_sentence(data: bytes, cause: str) -> None:
+def test_a_file_that_is_not_a_table_gets_one_error(data: bytes, cause: str) -> None:
     _, notes = read(data)
     assert len(notes.findings) == 1
     assert cause in notes.findings[0].problem
 
 
-def test_a_fault_that_repeats_is_told_once_with_its_rows() -> None:
+def test_a_repeated_error_is_reported_once_with_its_rows() -> None:
     notes = Notes()
     for row in range(2, 500):
         notes.fault(f"table.csv row {row}, column value", f"is '{row}x', a finite number is needed")
@@ -500,19 +503,19 @@ def test_a_fault_that_repeats_is_told_once_with_its_rows() -> None:
     assert second.where == "table.csv row 9, column tier"
 
 
-def test_a_file_of_something_else_is_told_by_its_first_words() -> None:
+def test_an_unrelated_file_is_reported_with_its_first_row() -> None:
     _, notes = read('"device" "capacity_kw" "failure_probability"\n"A" 1 0\n')
     assert len(notes.findings) == 1
     assert "has none of the columns device" in notes.findings[0].problem
 
 
-def test_keywords_stand_in_any_letters() -> None:
+def test_keywords_are_accepted_in_any_spelling() -> None:
     rows, _ = read("device;kind\nA;EV-Charger\nB; ev charger.\nC;ev_charger\n", ("device", "kind"))
     assert {row["kind"] for row in rows} == {"ev_charger"}
 
 
 def test_a_gzip_file_in_several_pieces_is_read_whole() -> None:
-    """Days that were appended to each other: all but the first were lost without a word."""
+    """Concatenated gzip members must all be read, not only the first."""
     pieces = (b"device,capacity_kw,failure_probability\na,1,0\n", b"b,2,0\n")
     rows, notes = read(b"".join(map(gzip.compress, pieces)))
     assert [row["device"] for row in rows] == ["a", "b"]
@@ -520,7 +523,7 @@ def test_a_gzip_file_in_several_pieces_is_read_whole() -> None:
 
 
 @pytest.mark.parametrize("seed", range(60))
-def test_a_damaged_workbook_gets_one_sentence(seed: int) -> None:
+def test_a_damaged_workbook_gets_one_error(seed: int) -> None:
     """Some damage asks for features that the standard library does not have."""
     draw, buffer = random.Random(seed), io.BytesIO()
     with zipfile.ZipFile(buffer, "w", zipfile.ZIP_DEFLATED) as archive:

@@ -1,4 +1,4 @@
-"""Each device's block: by hand, by property, and what it does uncontrolled."""
+"""Tests of each device's constraints, costs and uncontrolled set-points."""
 
 import dataclasses
 
@@ -26,7 +26,7 @@ HOURLY = Horizon(start="2026-03-01T00:00:00+01:00", interval_minutes=60, interva
 
 
 def _excess(block, x) -> float:
-    """By how much x breaks the block's constraints."""
+    """Return the largest violation of the block's constraints by x."""
     rows = block.matrix @ x
     gaps = (block.lower - x, x - block.upper, block.row_lower - rows, rows - block.row_upper)
     return max(float(gap.max(initial=0.0)) for gap in gaps)
@@ -38,7 +38,7 @@ def test_every_kind_has_a_strategy() -> None:
 
 @pytest.mark.parametrize("kind", sorted(DEVICE_KINDS))
 @given(data=st.data(), base_mva=st.sampled_from([1.0, 0.1, 25.0]))
-def test_uncontrolled_keeps_the_devices_own_rules(kind, data, base_mva) -> None:
+def test_uncontrolled_setpoints_satisfy_the_device_constraints(kind, data, base_mva) -> None:
     horizon = data.draw(horizons())
     device = data.draw(devices(kind, horizon))
     assert not [*device.findings(horizon), *device.unmet(horizon)]
@@ -51,7 +51,7 @@ def test_uncontrolled_keeps_the_devices_own_rules(kind, data, base_mva) -> None:
     "kind", ["battery", "ev_charger", "flexible_load", "generator", "heat_pump"]
 )
 @given(data=st.data(), share=st.floats(0.0, 1.0))
-def test_uncontrolled_keeps_reserves_and_least_powers(kind, data, share) -> None:
+def test_uncontrolled_setpoints_respect_reserves_and_minimum_powers(kind, data, share) -> None:
     horizon = data.draw(horizons())
     device = data.draw(devices(kind, horizon))
     if kind == "battery":
@@ -68,8 +68,8 @@ def test_uncontrolled_keeps_reserves_and_least_powers(kind, data, share) -> None
     running = np.where(x > 1e-9, x, np.inf)
     assert (running >= block.least - 1e-9).all()
     group = dict(zip(block.groups, np.split(x, len(block.groups)), strict=True))
-    for one, other in block.either:
-        assert not np.minimum(group[one], group[other]).any()
+    for forward, backward in block.either:
+        assert not np.minimum(group[forward], group[backward]).any()
 
 
 @pytest.mark.parametrize("kind", sorted(DEVICE_KINDS))
@@ -77,16 +77,16 @@ def test_uncontrolled_keeps_reserves_and_least_powers(kind, data, share) -> None
 def test_the_base_changes_no_cost_and_no_power(kind, data) -> None:
     horizon = data.draw(horizons())
     device = data.draw(devices(kind, horizon))
-    one, other = device.block(horizon, 1.0), device.block(horizon, 4.0)
+    base_1, base_4 = device.block(horizon, 1.0), device.block(horizon, 4.0)
     x = device.uncontrolled(horizon, 1.0)
     y = device.uncontrolled(horizon, 4.0)
-    np.testing.assert_allclose(one.inject_p @ x, 4.0 * (other.inject_p @ y), atol=1e-12)
-    np.testing.assert_allclose(one.inject_q @ x, 4.0 * (other.inject_q @ y), atol=1e-12)
+    np.testing.assert_allclose(base_1.inject_p @ x, 4.0 * (base_4.inject_p @ y), atol=1e-12)
+    np.testing.assert_allclose(base_1.inject_q @ x, 4.0 * (base_4.inject_q @ y), atol=1e-12)
 
     def cost(block, z):
         return (0.5 * block.quadratic * z) @ z + block.linear @ z
 
-    assert cost(one, x) == pytest.approx(cost(other, y), abs=1e-9)
+    assert cost(base_1, x) == pytest.approx(cost(base_4, y), abs=1e-9)
 
 
 @given(data=st.data())
@@ -154,7 +154,7 @@ def test_a_battery_below_its_reserve_is_filled_first() -> None:
     np.testing.assert_allclose(battery.uncontrolled(HOURLY, 1.0)[:4], [0.1, 0.05, 0.0, 0.0])
 
 
-def test_a_car_over_midnight_is_told_to_begin_at_noon() -> None:
+def test_a_window_across_midnight_gets_the_advice_to_start_at_noon() -> None:
     day = Horizon(start="2026-03-01T00:00:00+01:00", interval_minutes=60, interval_count=24)
     for stop in (7, 31):
         car = ElectricVehicleCharger(
@@ -174,7 +174,7 @@ def test_a_car_without_a_size_takes_what_it_needs() -> None:
         name="c", bus=BUS, charge_max_mw=0.4, energy_required_mwh=0.6, window_start=0, window_end=4
     )
     assert car.block(HOURLY, 2.0).row_upper.tolist() == [0.3]
-    # Two hours at the least power are 0.7: less cannot be had in one, and no more is taken.
+    # Two hours at the minimum power give 0.7, which is the smallest attainable energy.
     coarse = dataclasses.replace(car, p_min_mw=0.35)
     assert coarse.block(HOURLY, 2.0).row_upper.tolist() == pytest.approx([0.35])
 
@@ -218,7 +218,7 @@ def test_a_heat_pump_that_is_too_small_is_found() -> None:
 
 @pytest.mark.parametrize("kind", ["battery", "heat_pump"])
 @given(data=st.data())
-def test_a_store_is_bounded_and_ends_with_what_it_must(kind, data) -> None:
+def test_stored_energy_is_bounded_and_has_its_final_minimum(kind, data) -> None:
     horizon = data.draw(horizons())
     device = data.draw(devices(kind, horizon))
     block = device.block(horizon, 2.0)
@@ -274,7 +274,7 @@ def test_a_battery_that_two_quarter_hours_fill_is_full_and_keeps_its_rules() -> 
         np.testing.assert_allclose(x[:4] * base_mva, [0.5, 0.0004, 0.0, 0.0], atol=1e-12)
 
 
-def test_a_compensator_may_give_and_take_reactive_power() -> None:
+def test_a_compensator_can_supply_and_absorb_reactive_power() -> None:
     block = Inverter(name="i", bus=BUS, s_max_mva=0.5).block(HOURLY, 1.0)
     assert block.lower[0] == -0.5
     assert block.upper[0] == 0.5

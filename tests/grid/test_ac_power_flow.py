@@ -1,4 +1,4 @@
-"""The AC sweep against power-grid-model, against Kirchhoff's laws, and against LinDistFlow."""
+"""The AC sweep is compared with power-grid-model, Kirchhoff's laws and LinDistFlow."""
 
 import dataclasses
 
@@ -33,7 +33,7 @@ def _oracle(network: Network, demand_p, demand_q, interval: int):
     line["from_node"] = [at[branch.parent] for branch in network.branches]
     line["to_node"] = [at[branch.child] for branch in network.branches]
     line["from_status"] = line["to_status"] = 1
-    # The oracle cannot hold a branch without impedance: 1e-12 per-unit stands for none.
+    # power-grid-model needs a nonzero impedance, so 1e-12 per-unit replaces zero.
     line["r1"] = [max(branch.resistance_pu, 1e-12) * ohm for branch in network.branches]
     line["x1"] = [branch.reactance_pu * ohm for branch in network.branches]
     line["c1"] = [b.charging_pu / ohm / (2.0 * np.pi * 50.0) for b in network.branches]
@@ -85,8 +85,8 @@ def _with_ratios_and_shunts(network: Network, seed: int) -> Network:
     )
     shunts = zip(network.buses, rng.uniform(0.0, 0.1, (len(network.buses), 2)), strict=True)
     buses = (
-        dataclasses.replace(bus, conductance_pu=float(own[0]), susceptance_pu=float(own[1]))
-        for bus, own in shunts
+        dataclasses.replace(bus, conductance_pu=float(shunt[0]), susceptance_pu=float(shunt[1]))
+        for bus, shunt in shunts
     )
     return dataclasses.replace(network, branches=tuple(branches), buses=tuple(buses))
 
@@ -104,14 +104,17 @@ def test_behind_tapped_transformers_and_shunts_voltages_solve_the_nodal_equation
     for branch in network.branches:
         ends = np.ix_(*2 * [[names.index(branch.parent), names.index(branch.child)]])
         series = 1.0 / complex(branch.resistance_pu, branch.reactance_pu)
-        own, ratio = series + 0.5j * branch.charging_pu, branch.ratio
-        admittance[ends] += [[own / ratio**2, -series / ratio], [-series / ratio, own]]
+        self_admittance, ratio = series + 0.5j * branch.charging_pu, branch.ratio
+        admittance[ends] += [
+            [self_admittance / ratio**2, -series / ratio],
+            [-series / ratio, self_admittance],
+        ]
     voltage = state.voltage * network.tree.base_pu[:, np.newaxis]
     np.testing.assert_allclose(np.abs(voltage), state.magnitude)
-    drawn = -voltage * np.conj(admittance @ voltage)
+    consumed = -voltage * np.conj(admittance @ voltage)
     others = np.arange(len(names)) != network.tree.root
-    np.testing.assert_allclose(drawn[others], (demand_p + 1j * demand_q)[others], atol=1e-8)
-    exchange = demand_p[~others] - drawn[~others].real
+    np.testing.assert_allclose(consumed[others], (demand_p + 1j * demand_q)[others], atol=1e-8)
+    exchange = demand_p[~others] - consumed[~others].real
     np.testing.assert_allclose(state.power[~others].real, exchange, atol=1e-8)
     np.testing.assert_allclose(exchange[0], demand_p.sum(axis=0) + state.losses, atol=1e-8)
 
@@ -131,13 +134,13 @@ def test_kirchhoff_holds_at_every_bus(network: Network, seed: int) -> None:
         below = [child for child in range(len(tree)) if tree.parent[child] == bus]
         leaving = sum((state.current[c] + half[c] * state.voltage[bus] for c in below), 0j)
         left = state.current[bus] - half[bus] * state.voltage[bus] - leaving
-        drawn = state.voltage[bus] * np.conj(left)
-        assert np.abs(drawn - demand_p[bus] - 1j * demand_q[bus]).max() < 1e-11
+        consumed = state.voltage[bus] * np.conj(left)
+        assert np.abs(consumed - demand_p[bus] - 1j * demand_q[bus]).max() < 1e-11
     assert state.mismatch_pu < 1e-11
 
 
 @given(network=networks(), seed=st.integers(0, 2**32 - 1))
-def test_what_comes_in_is_consumed_or_lost(network: Network, seed: int) -> None:
+def test_the_exchange_equals_demand_plus_losses(network: Network, seed: int) -> None:
     demand_p, demand_q = _demands(network, seed)
     state = ac_flow(network.tree, demand_p, demand_q)
     exchange = state.power[network.tree.root].real
@@ -173,7 +176,7 @@ def test_a_collapse_is_an_outcome_that_names_the_interval() -> None:
     assert check.vm_max_pu == pytest.approx(1.0)
 
 
-def test_if_nothing_converges_the_check_still_says_so() -> None:
+def test_the_check_fails_if_no_interval_converges() -> None:
     network = _feeder()
     demand = np.full((3, 2), 60.0)
     check = electrical_check(network, demand, demand)
@@ -200,12 +203,12 @@ def test_limits_and_ratings_are_checked_without_the_margin() -> None:
 
 
 @given(network=networks(bus_count_max=5), seed=st.integers(0, 2**32 - 1), share=st.data())
-def test_a_limit_passed_by_a_hair_is_found_and_one_just_kept_is_not(network, seed, share) -> None:
+def test_the_check_separates_a_tiny_violation_from_a_tiny_margin(network, seed, share) -> None:
     demand_p, demand_q = _demands(network, seed)
     tree = network.tree
     state = ac_flow(tree, demand_p, demand_q)
     child = share.draw(st.sampled_from([bus for bus in range(len(tree)) if bus != tree.root]))
-    # Loading is relative to the rating: with an enormous one it gives the power that flows.
+    # Loading is relative to the rating, so a huge rating lets us read off the flow.
     names = [bus.name for bus in network.buses]
     at = [branch.child for branch in network.branches].index(names[child])
 
@@ -220,6 +223,6 @@ def test_a_limit_passed_by_a_hair_is_found_and_one_just_kept_is_not(network, see
     for factor, is_kept in ((1.0 + 1e-5, True), (1.0 - 1e-5, False)):
         assert electrical_check(rated(flow * factor), demand_p, demand_q).passed == is_kept
         limited = dataclasses.replace(network, voltage_max_pu=magnitude * factor)
-        found = electrical_check(limited, demand_p, demand_q).findings
+        findings = electrical_check(limited, demand_p, demand_q).findings
         here = f"bus {names[child]}, "
-        assert any(finding.where.startswith(here) for finding in found) != is_kept
+        assert any(finding.where.startswith(here) for finding in findings) != is_kept

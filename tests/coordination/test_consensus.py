@@ -1,4 +1,4 @@
-"""Neighbours in the published form reach the optimum, and believe whatever they are told."""
+"""Consensus ADMM reaches the optimum, and does not verify the messages of neighbours."""
 
 from dataclasses import replace
 from pathlib import Path
@@ -18,7 +18,7 @@ from veilgrid.scenario.scenario import Scenario
 YINGKOU = Path(__file__).parents[3] / "shared" / "scenarios" / "yingkou-2023-11-09"
 FAST = EdgeSettings(growth=1.15, memory=30, iteration_count_max=400)
 SMALL = EdgeSettings(penalty_p=1e3, penalty_q=1e3, penalty_u=1e3, memory=20)
-"""For loads of some 10 kW; the published penalties are made for some 100 kW."""
+"""Settings for loads of about 10 kW. The published penalties suit loads of about 100 kW."""
 
 
 def six_bus(voltage_min: float | None = None) -> tuple[Day, Limits]:
@@ -30,7 +30,7 @@ def six_bus(voltage_min: float | None = None) -> tuple[Day, Limits]:
 
 
 def test_edge_by_edge_averaging_reaches_the_optimum() -> None:
-    """The published form, with penalties by depth and mixing, ends at the central optimum."""
+    """Consensus ADMM with acceleration converges to the central optimum."""
     day, limits = six_bus()
     outcome = plan_neighbour(day, limits, SMALL)
     optimum = day.cost(central(day, limits).setpoints)
@@ -41,7 +41,7 @@ def test_edge_by_edge_averaging_reaches_the_optimum() -> None:
 
 
 def hourly(scenario: Scenario) -> Scenario:
-    """Every fourth interval only: a quarter of the work."""
+    """Keep every fourth interval, to reduce the work to a quarter."""
     devices = tuple(
         replace(device, available_mw=device.available_mw[::4])
         if hasattr(device, "available_mw")
@@ -59,8 +59,8 @@ def hourly(scenario: Scenario) -> Scenario:
     )
 
 
-def test_a_published_feeder_is_planned_with_the_levers() -> None:
-    """Yingkou, 60 buses, 23 hops deep, hour by hour: published 654 iterations a day, here < 350."""
+def test_the_published_feeder_converges_with_penalty_growth_and_acceleration() -> None:
+    """Yingkou has 60 buses and 23 hops. The paper needs 654 iterations, and this at most 350."""
     if not YINGKOU.is_dir():
         pytest.skip(f"{YINGKOU} is not there: its publisher gave no licence to ship it")
     scenario = hourly(Scenario.read(YINGKOU))
@@ -75,66 +75,71 @@ def test_a_published_feeder_is_planned_with_the_levers() -> None:
 def test_averages_are_means_and_multipliers_of_both_ends_cancel() -> None:
     day, limits = six_bus()
     neighbours = EdgeNeighbours(day, limits, EdgeSettings())
-    at = neighbours.open()
+    iterate = neighbours.open()
     for _ in range(3):
-        done = neighbours.step(at)
-        assert done is not None
-        np.testing.assert_allclose(done.after.average, done.copies.mean(axis=1), atol=1e-12)
-        np.testing.assert_allclose(done.after.multiplier.sum(axis=1), 0.0, atol=1e-9)
-        moved = done.after.multiplier[:, 0] - at.multiplier[:, 0]
+        step = neighbours.step(iterate)
+        assert step is not None
+        np.testing.assert_allclose(step.after.average, step.copies.mean(axis=1), atol=1e-12)
+        np.testing.assert_allclose(step.after.multiplier.sum(axis=1), 0.0, atol=1e-9)
+        moved = step.after.multiplier[:, 0] - iterate.multiplier[:, 0]
         penalty = neighbours.agreement.penalty[:, :, np.newaxis]
-        np.testing.assert_allclose(moved, penalty * (done.copies[:, 0] - done.after.average))
-        at = neighbours.advance(at, done)
+        np.testing.assert_allclose(moved, penalty * (step.copies[:, 0] - step.after.average))
+        iterate = neighbours.advance(iterate, step)
 
 
-def test_news_travel_one_hop_an_iteration() -> None:
-    """What a leaf says reaches its parent in the next iteration, and nobody further away."""
+def test_information_travels_one_hop_per_iteration() -> None:
+    """A leaf's message affects only its parent in the next iteration."""
     day, limits = six_bus()
-    told = EdgeNeighbours(day, limits, EdgeSettings())
-    edge = int(np.argmax(told.edges.depth))
-    leaf, parent = int(told.edges.child[edge]), int(told.edges.parent[edge])
-    liar = EdgeNeighbours(
-        day, limits, EdgeSettings(), tamper={leaf: lambda said: said._replace(own=said.own + 0.1)}
+    honest = EdgeNeighbours(day, limits, EdgeSettings())
+    edge = int(np.argmax(honest.edges.depth))
+    leaf, parent = int(honest.edges.child[edge]), int(honest.edges.parent[edge])
+    tampered = EdgeNeighbours(
+        day,
+        limits,
+        EdgeSettings(),
+        tamper={leaf: lambda copies: copies._replace(own=copies.own + 0.1)},
     )
-    one, two = liar.step(liar.open()), told.step(told.open())
-    assert one is not None
-    assert two is not None
-    differs = np.abs(one.after.average - two.after.average).max(axis=(1, 2)) > 0.0
+    tampered_step, honest_step = tampered.step(tampered.open()), honest.step(honest.open())
+    assert tampered_step is not None
+    assert honest_step is not None
+    differs = np.abs(tampered_step.after.average - honest_step.after.average).max(axis=(1, 2)) > 0.0
     assert np.flatnonzero(differs).tolist() == [edge]
-    one, two = liar.step(one.after), told.step(two.after)
-    assert one is not None
-    assert two is not None
-    near = {int(e) for e in np.flatnonzero(told.edges.child == parent)} | {
-        int(e) for e in np.flatnonzero(told.edges.parent == parent)
+    tampered_step, honest_step = tampered.step(tampered_step.after), honest.step(honest_step.after)
+    assert tampered_step is not None
+    assert honest_step is not None
+    near = {int(e) for e in np.flatnonzero(honest.edges.child == parent)} | {
+        int(e) for e in np.flatnonzero(honest.edges.parent == parent)
     }
-    differs = np.abs(one.after.average - two.after.average).max(axis=(1, 2)) > 1e-12
+    differs = (
+        np.abs(tampered_step.after.average - honest_step.after.average).max(axis=(1, 2)) > 1e-12
+    )
     assert set(np.flatnonzero(differs).tolist()) <= near
 
 
-def test_a_liar_is_believed_and_takes_what_the_others_did_not_agree_to() -> None:
-    """Attack (a): the site says 10 kW less than it draws; everybody agrees, the flows do not."""
+def test_a_site_that_understates_its_demand_is_not_detected() -> None:
+    """Attack (a): the site reports 10 kW less than it draws, and the run still converges."""
     day, limits = six_bus()
     edges = EdgeNeighbours(day, limits, SMALL).edges
     edge = int(np.argmax(edges.depth))
     leaf = int(edges.child[edge])
 
-    def shy(said: EdgeCopies) -> EdgeCopies:
-        own = said.own.copy()
-        own[0] -= 0.01
-        return said._replace(own=own)
+    def understate(copies: EdgeCopies) -> EdgeCopies:
+        understated = copies.own.copy()
+        understated[0] -= 0.01
+        return copies._replace(own=understated)
 
-    outcome = plan_neighbour(day, limits, SMALL, tamper={leaf: shy})
+    outcome = plan_neighbour(day, limits, SMALL, tamper={leaf: understate})
     assert outcome.status is RunStatus.CONVERGED
-    drawn = day.demands(outcome.setpoints)[0][leaf]
+    actual = day.demands(outcome.setpoints)[0][leaf]
     agreed = outcome.warm.average[edge, 0]
-    np.testing.assert_allclose(drawn - agreed, 0.01, atol=2.0 * SMALL.tolerance)
+    np.testing.assert_allclose(actual - agreed, 0.01, atol=2.0 * SMALL.tolerance)
 
 
 def test_a_silent_site_stops_everybody() -> None:
-    """Attack (c): without one site's copies nobody can go on, and nothing is planned further."""
+    """Attack (c): without one site's copies, the iteration cannot continue."""
     day, limits = six_bus()
     outcome = plan_neighbour(
-        day, limits, FAST, tamper={3: lambda said: said if said.iteration < 5 else None}
+        day, limits, FAST, tamper={3: lambda copies: copies if copies.iteration < 5 else None}
     )
     assert outcome.status is RunStatus.ABORTED
     assert outcome.iteration_count == 4
@@ -143,13 +148,13 @@ def test_a_silent_site_stops_everybody() -> None:
     assert never.iteration_count == 0
 
 
-def test_tampering_is_refused_in_the_default_form() -> None:
+def test_tampering_is_rejected_in_the_default_form() -> None:
     day, limits = six_bus()
     with pytest.raises(InvariantError, match="published form"):
-        plan_neighbour(day, limits, tamper={3: lambda said: said})
+        plan_neighbour(day, limits, tamper={3: lambda copies: copies})
 
 
-def test_an_interrupted_run_keeps_what_it_reached() -> None:
+def test_an_interrupted_run_returns_its_last_iterate() -> None:
     day, limits = six_bus()
 
     def stop(entry: Progress) -> None:
@@ -162,7 +167,7 @@ def test_an_interrupted_run_keeps_what_it_reached() -> None:
     assert len(outcome.setpoints) == len(day.sites)
 
 
-def test_the_iteration_limit_is_said() -> None:
+def test_the_iteration_limit_is_reported() -> None:
     day, limits = six_bus(0.95)
     outcome = plan_neighbour(day, limits, EdgeSettings(iteration_count_max=5))
     assert outcome.status is RunStatus.ITERATION_LIMIT

@@ -1,4 +1,4 @@
-"""What LinDistFlow leaves out comes back as narrower limits, no wider and where it is needed."""
+"""The error of LinDistFlow tightens the limits where needed, and never relaxes them."""
 
 from dataclasses import replace
 
@@ -16,7 +16,7 @@ from veilgrid.grid.network import Branch, Bus, BusId, Network
 seeds = st.integers(0, 2**32 - 1)
 
 
-def drawn(network: Network, seed: int, scale: float):
+def random_demands(network: Network, seed: int, scale: float):
     rng = np.random.default_rng(seed)
     shape = (len(network.buses), 3)
     demand_p, demand_q = scale * rng.uniform(-0.2, 0.4, shape), scale * rng.uniform(0.0, 0.2, shape)
@@ -26,12 +26,12 @@ def drawn(network: Network, seed: int, scale: float):
 
 
 @given(network=networks(has_limits=True), seed=seeds, scale=st.sampled_from([0.3, 1.0, 3.0]))
-def test_a_plan_that_ac_refuses_is_outside_the_corrected_limits(
+def test_a_plan_that_fails_the_ac_check_violates_the_tightened_limits(
     network: Network, seed: int, scale: float
 ) -> None:
-    """Were it inside, planning again would come back with the same plan for ever."""
+    """Otherwise replanning would return the same plan forever."""
     network = replace(network, voltage_margin_pu=0.0)
-    demand_p, demand_q, exact = drawn(network, seed, scale)
+    demand_p, demand_q, exact = random_demands(network, seed, scale)
     limits = corrected(network, Limits.of(network), demand_p, demand_q)
     excess = limits.excess(flows(network.tree, demand_p, demand_q))
     count = len(network.buses)
@@ -47,8 +47,8 @@ def test_a_plan_that_ac_refuses_is_outside_the_corrected_limits(
 
 @given(network=networks(has_limits=True), seed=seeds, scale=st.sampled_from([0.3, 1.0, 3.0]))
 def test_limits_only_become_narrower(network: Network, seed: int, scale: float) -> None:
-    """A network's own margin is a promise; AC being kinder than LinDistFlow must not undo it."""
-    demand_p, demand_q, _ = drawn(network, seed, scale)
+    """The network's margin must hold even where the AC voltage is better than LinDistFlow's."""
+    demand_p, demand_q, _ = random_demands(network, seed, scale)
     first = corrected(network, Limits.of(network), demand_p, demand_q)
     second = corrected(network, first, 0.5 * demand_p, 0.5 * demand_q)
     assert first.correction is not None
@@ -63,8 +63,8 @@ def test_limits_only_become_narrower(network: Network, seed: int, scale: float) 
 
 @given(network=networks(has_limits=True), seed=seeds)
 def test_a_plan_on_its_limit_by_ac_is_on_the_corrected_limit(network: Network, seed: int) -> None:
-    """The correction gives nothing away: what AC calls exactly at its limit stays allowed."""
-    demand_p, demand_q, exact = drawn(network, seed, 1.0)
+    """The correction is tight: a plan exactly at its AC limit stays almost feasible."""
+    demand_p, demand_q, exact = random_demands(network, seed, 1.0)
     bus, interval = np.unravel_index(int(exact.magnitude.argmin()), exact.magnitude.shape)
     assume(bus != network.tree.root)
     touched = replace(
@@ -80,7 +80,7 @@ def test_a_plan_on_its_limit_by_ac_is_on_the_corrected_limit(network: Network, s
 @pytest.mark.parametrize("share", [0.97, 0.999, 1.0, 1.003])
 @pytest.mark.parametrize("angle", np.linspace(-3.0, 3.0, 7))
 def test_a_branch_may_carry_its_whole_rating_in_ac_and_no_more(share: float, angle: float) -> None:
-    """A plan at its rating is on the corrected limit, whatever reactive power goes with it."""
+    """A plan at its rating is on the corrected limit, at any power factor."""
     ends = BusId("top"), BusId("end")
     network = Network(
         buses=(Bus(name=ends[0], kind="slack"), Bus(name=ends[1])),

@@ -1,4 +1,4 @@
-"""A battery's reserve is read under the names that people give it, or refused by name."""
+"""A battery's reserve is read from alternative column names, or rejected if ambiguous."""
 
 import pytest
 
@@ -26,7 +26,7 @@ def _with_column(name: str, cell: str) -> Scenario:
         ("Reserve_kWh", "300"),
     ],
 )
-def test_a_reserve_has_one_meaning_whatever_it_is_called(name: str, cell: str) -> None:
+def test_a_reserve_is_read_under_alternative_column_names(name: str, cell: str) -> None:
     scenario = _with_column(name, cell)
     (battery,) = (device for device in scenario.devices if device.kind == "battery")
     assert battery.energy_min_mwh == pytest.approx(0.3)
@@ -38,7 +38,7 @@ def test_a_reserve_has_one_meaning_whatever_it_is_called(name: str, cell: str) -
 @pytest.mark.parametrize(
     ("name", "cell"), [("soc_min", "1"), ("soc", "0.4"), ("soc_max", "0.9"), ("soc_start", "0.4")]
 )
-def test_a_column_about_charge_without_one_meaning_is_refused(name: str, cell: str) -> None:
+def test_an_ambiguous_state_of_charge_column_is_rejected(name: str, cell: str) -> None:
     with pytest.raises(ScenarioError) as caught:
         _with_column(name, cell)
     assert f"devices.csv row 1, column {name}" in [f.where for f in caught.value.findings]

@@ -1,12 +1,12 @@
-"""Acceleration by mixing of former steps."""
+"""Tests of Anderson acceleration."""
 
 import numpy as np
 
 from veilgrid.coordination.anderson import GuardedAnderson
 
 
-def test_acceleration_that_forgot_starts_with_plain_steps() -> None:
-    """Images of another map mixed in would lead anywhere."""
+def test_acceleration_restarts_with_plain_steps_after_a_reset() -> None:
+    """Mixing in the history of another map would give arbitrary iterates."""
     mixer = GuardedAnderson(memory=5, interval=2)
     rng = np.random.default_rng(1)
     for _ in range(5):

@@ -1,4 +1,4 @@
-"""The cast: each adversary does its wrong, the honest stay right, and broken code is found."""
+"""The simulator's adversaries misbehave as specified, and expose a broken protocol."""
 
 import random
 from collections import Counter as Tally
@@ -61,7 +61,9 @@ def twins(rng: random.Random, quorum: int) -> Machine:
 
 def two_faced(rng: random.Random, quorum: int) -> Machine:
     fooled = rng.sample(HONEST, rng.randrange(1, 3))
-    return TwoFaced(honest(LIAR, quorum), rng, fooled, mutate=lambda _, told: type(told)(OTHER))
+    return TwoFaced(
+        honest(LIAR, quorum), rng, fooled, mutate=lambda _, message: type(message)(OTHER)
+    )
 
 
 CAST: dict[str, Callable[[random.Random, int], Machine]] = {
@@ -76,7 +78,7 @@ CAST: dict[str, Callable[[random.Random, int], Machine]] = {
 
 
 def world_with(adversary: str, seed: int, quorum: int = 3) -> World:
-    """Safety in any weather, then liveness for the honest: all deliver or none does."""
+    """Check safety under network faults, and that all honest nodes deliver or none does."""
     rng = random.Random(seed)
     builds: dict[NodeId, Any] = {node: lambda _, node=node: honest(node, quorum) for node in HONEST}
     builds[LIAR] = lambda _: CAST[adversary](rng, quorum)
@@ -136,22 +138,22 @@ def test_honest_nodes_agree_whatever_one_of_four_does(simulation: Callable[[int]
     assert sweep(simulation, range(150)).seed_count == 150
 
 
-def test_a_quorum_that_is_too_small_survives_honest_weather_and_falls_to_the_liars() -> None:
-    """Why the cast is not optional: without a liar this mutation is never seen."""
-    found = Tally[str]()
+def test_a_too_small_quorum_fails_only_against_byzantine_nodes() -> None:
+    """Without an adversary, this mutation is never detected."""
+    violations = Tally[str]()
     for adversary in CAST:
         for seed in range(100):
             try:
                 world_with(adversary, seed, quorum=2)
             except Violation:
-                found[adversary] += 1
-    assert found["honest"] == 0
-    assert found["two-faced"] > 5
-    assert found["twins"] > 5
+                violations[adversary] += 1
+    assert violations["honest"] == 0
+    assert violations["two-faced"] > 5
+    assert violations["twins"] > 5
 
 
 @pytest.mark.parametrize("adversary", CAST)
-def test_the_cast_runs_in_the_node_driver_as_well(adversary: str) -> None:
+def test_the_adversaries_also_run_in_the_node_driver(adversary: str) -> None:
     machines: dict[NodeId, Machine] = {node: honest(node) for node in HONEST}
     machines[LIAR] = CAST[adversary](random.Random(5), 3)
     codecs = dict.fromkeys(NODES, Codec(MESSAGES))
@@ -179,18 +181,18 @@ def rest(effects: list[Effect]) -> list[Effect]:
     return [effect for effect in effects if not isinstance(effect, Send)]
 
 
-def test_liars_lie_in_messages_only() -> None:
+def test_adversaries_alter_only_messages() -> None:
     start, true = TimerFired("start"), Chatty().handle(TimerFired("start"))
-    for liar in (
+    for adversary in (
         Silent(Chatty()),
         Tampering(Chatty(), random.Random(1)),
         TwoFaced(Chatty(), random.Random(1), HONEST),
         Replaying(Chatty(), random.Random(1), NODES, 1.0),
     ):
-        assert rest(liar.handle(start)) == rest(true)
+        assert rest(adversary.handle(start)) == rest(true)
 
 
-def test_a_silent_node_behaves_first() -> None:
+def test_a_silent_node_behaves_honestly_at_first() -> None:
     silent = Silent(Chatty(), honest_steps=2)
     counts = [sum(isinstance(e, Send) for e in silent.handle(TimerFired("t"))) for _ in range(4)]
     assert counts == [3, 3, 0, 0]
@@ -205,37 +207,37 @@ def test_tampering_changes_the_given_types_only() -> None:
     assert tampering.lie_count == 1
 
 
-def test_a_two_faced_node_tells_all_it_fools_the_same() -> None:
+def test_a_two_faced_node_sends_the_same_lie_to_all_its_victims() -> None:
     class Broadcaster(Chatty):
         def handle(self, _event: Event) -> list[Effect]:
             message = Initial(1)
             return [Send(node, message) for node in NODES]
 
-    liar = TwoFaced(Broadcaster(), random.Random(1), HONEST[:2])
-    told = [effect.message for effect in liar.handle(TimerFired("t"))]
-    assert told[0] == told[3] == Initial(1)
-    assert told[1] == told[2] != Initial(1)
+    adversary = TwoFaced(Broadcaster(), random.Random(1), HONEST[:2])
+    sent = [effect.message for effect in adversary.handle(TimerFired("t"))]
+    assert sent[0] == sent[3] == Initial(1)
+    assert sent[1] == sent[2] != Initial(1)
 
 
-def test_a_replaying_node_repeats_what_it_sent_and_what_it_heard() -> None:
-    liar = Replaying(Silent(Chatty()), random.Random(1), NODES, 1.0)
-    [*_, replay] = liar.handle(Received(HONEST[0], Ready(5)))
+def test_a_replaying_node_repeats_sent_and_received_messages() -> None:
+    adversary = Replaying(Silent(Chatty()), random.Random(1), NODES, 1.0)
+    [*_, replay] = adversary.handle(Received(HONEST[0], Ready(5)))
     assert isinstance(replay, Send)
     assert replay.message == Ready(5)
 
 
-def test_a_rushing_node_speaks_last_or_when_its_patience_ends() -> None:
+def test_a_rushing_node_sends_last_or_on_timeout() -> None:
     class Once(Chatty):
         def handle(self, event: Event) -> list[Effect]:
             return [Send(HONEST[0], Initial(1))] if event == TimerFired("start") else []
 
     for is_patient in (True, False):
-        liar = Rushing(Once(), HONEST, 100)
-        assert liar.handle(TimerFired("start")) == [SetTimer("rushing", 100)]
-        assert liar.handle(Received(HONEST[0], Echo(1))) == []
-        assert liar.handle(Received(HONEST[1], Echo(1))) == []
+        adversary = Rushing(Once(), HONEST, 100)
+        assert adversary.handle(TimerFired("start")) == [SetTimer("rushing", 100)]
+        assert adversary.handle(Received(HONEST[0], Echo(1))) == []
+        assert adversary.handle(Received(HONEST[1], Echo(1))) == []
         last = Received(HONEST[2], Echo(1)) if is_patient else TimerFired("rushing")
-        assert liar.handle(last) == [Send(HONEST[0], Initial(1))]
+        assert adversary.handle(last) == [Send(HONEST[0], Initial(1))]
 
 
 def test_twins_keep_their_timers_jobs_and_peers_apart() -> None:
@@ -247,8 +249,8 @@ def test_twins_keep_their_timers_jobs_and_peers_apart() -> None:
             self.seen.append(event)
             return Chatty().handle(event)
 
-    one, other = Copy(), Copy()
-    pair = Twins((one, other), ({HONEST[0]}, {HONEST[1], HONEST[2]}))
+    first, other = Copy(), Copy()
+    pair = Twins((first, other), ({HONEST[0]}, {HONEST[1], HONEST[2]}))
     effects = pair.handle(TimerFired("start"))
     assert [e.to for e in effects if isinstance(e, Send)] == HONEST
     assert [e.name for e in effects if isinstance(e, SetTimer)] == ["0:t", "1:t"]
@@ -256,7 +258,7 @@ def test_twins_keep_their_timers_jobs_and_peers_apart() -> None:
     assert sum(isinstance(e, Persist) for e in effects) == 1
     for event in (TimerFired("1:t"), Computed((1, "job"), 1), Received(HONEST[1], Echo(1))):
         pair.handle(event)
-    assert one.seen == [TimerFired("start")]
+    assert first.seen == [TimerFired("start")]
     assert other.seen == [
         TimerFired("start"),
         TimerFired("t"),

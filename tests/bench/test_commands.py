@@ -1,4 +1,4 @@
-"""Growth of whole commands: measured in processes of their own, told as an exponent."""
+"""Tests of the scaling exponents of whole commands, measured in separate processes."""
 
 import subprocess
 from collections.abc import Sequence
@@ -13,8 +13,8 @@ from veilgrid.errors import SetupError
 ALONE = ["run", "six-bus", "--scheme", "alone"]
 
 
-def test_the_exponent_is_that_of_what_grows(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Three seconds to start, then with the power 1.5 of the input; memory in proportion."""
+def test_the_exponent_excludes_the_startup_cost(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Startup takes three seconds, time grows with the power 1.5, and memory linearly."""
 
     def cost(arguments: Sequence[str], _: Sequence[str]) -> tuple[Usage, Usage]:
         size = int(arguments[1].rpartition("-")[2])
@@ -29,8 +29,8 @@ def test_the_exponent_is_that_of_what_grows(monkeypatch: pytest.MonkeyPatch) -> 
     assert rows[2]["memory_exponent"] == pytest.approx(1.0)
 
 
-def test_what_grows_in_proportion_has_the_exponent_one(monkeypatch: pytest.MonkeyPatch) -> None:
-    """The start is timed on the usual day, whose sites are part of every larger one."""
+def test_linear_growth_has_the_exponent_one(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The baseline is the default day, whose sites are part of every larger one."""
     monkeypatch.setattr(commands, "_command", lambda _, size, __: [str(size)])
     monkeypatch.setattr(
         commands,
@@ -40,13 +40,13 @@ def test_what_grows_in_proportion_has_the_exponent_one(monkeypatch: pytest.Monke
     assert bench_growth(["plan"])[2]["exponent"] == pytest.approx(1.0)
 
 
-def test_the_memory_of_a_command_is_not_that_of_who_measures_it() -> None:
-    held = b"x" * 700_000_000
-    found, _ = measure_command(ALONE, ALONE)
-    assert found.megabytes < len(held) / 1e6
+def test_the_memory_of_a_command_excludes_that_of_its_parent() -> None:
+    ballast = b"x" * 700_000_000
+    usage, _ = measure_command(ALONE, ALONE)
+    assert usage.megabytes < len(ballast) / 1e6
 
 
-def test_commands_are_really_run_and_their_faults_told() -> None:
+def test_commands_are_run_and_their_failures_reported() -> None:
     start, more = measure_command([*ALONE, "--seed", "1"], ALONE)
     assert start.megabytes > 10
     assert more.megabytes >= 0

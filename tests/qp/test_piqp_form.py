@@ -1,4 +1,4 @@
-"""PIQP takes a problem apart: bounds, fixed variables, empty rows. Nothing may get lost."""
+"""The conversion for PIQP preserves bounds, fixed variables and empty rows."""
 
 from dataclasses import replace
 
@@ -22,10 +22,10 @@ FINE = SolveSettings(tolerance=1e-9)
 
 
 def boxed(seed: int, variables: int = 7, rows: int = 4) -> QuadraticProgram:
-    """A feasible problem whose rows are of every kind that the form tells apart.
+    """Build a feasible problem with every kind of row that the conversion distinguishes.
 
-    Rows come in random order: some couple variables, some are a variable's bounds, with any factor,
-    some bound a variable a second time, some have no bounds, some no entries.
+    The rows are in random order. They include coupling rows, scaled variable bounds, duplicate
+    bounds, unbounded rows and empty rows.
     """
     rng = np.random.default_rng(seed)
     point = rng.normal(size=variables)
@@ -50,23 +50,25 @@ def boxed(seed: int, variables: int = 7, rows: int = 4) -> QuadraticProgram:
 
 @given(seed=seeds)
 @settings(max_examples=150)
-def test_a_problem_taken_apart_has_the_same_optimum_and_a_proof(seed: int) -> None:
-    """A bound of a negative factor, or a multiplier of a fixed variable, is easily turned round."""
+def test_the_converted_problem_has_the_same_optimum_and_a_certificate(seed: int) -> None:
+    """Sign errors are likely in bounds with negative factors and in fixed variables."""
     problem = boxed(seed)
-    found, other = solve(problem, "piqp", FINE), solve(problem, "clarabel", FINE)
-    assert found.status is other.status is SolveStatus.OPTIMAL
-    assert found.backend == "piqp"
-    assert found.certificate(problem).is_accepted(1e-7, 1e-6, 1e-7), found.certificate(problem)
+    solution, other = solve(problem, "piqp", FINE), solve(problem, "clarabel", FINE)
+    assert solution.status is other.status is SolveStatus.OPTIMAL
+    assert solution.backend == "piqp"
+    assert solution.certificate(problem).is_accepted(1e-7, 1e-6, 1e-7), solution.certificate(
+        problem
+    )
     best = problem.objective(other.x)
-    assert problem.objective(found.x) == pytest.approx(best, abs=1e-6 * max(1.0, abs(best)))
+    assert problem.objective(solution.x) == pytest.approx(best, abs=1e-6 * max(1.0, abs(best)))
 
 
 @given(seed=seeds, data=st.data())
 @settings(max_examples=60)
-def test_an_answer_does_not_depend_on_what_was_asked_before(seed: int, data: st.DataObject) -> None:
-    """Bounds, costs or fixed values left over from before would give a mixed answer."""
+def test_a_solution_does_not_depend_on_earlier_solves(seed: int, data: st.DataObject) -> None:
+    """Stale bounds, costs or fixed values would corrupt the solution."""
     problem = boxed(seed)
-    kept = RepeatedSolver(problem, "piqp", FINE)
+    solver = RepeatedSolver(problem, "piqp", FINE)
     rng = np.random.default_rng(seed)
     for _ in range(3):
         shift = rng.normal(size=len(problem.linear))
@@ -76,15 +78,15 @@ def test_an_answer_does_not_depend_on_what_was_asked_before(seed: int, data: st.
             updates |= {"lower": problem.lower + moved, "upper": problem.upper + moved}
         problem = replace(problem, **updates)
         fresh = RepeatedSolver(problem, "piqp", FINE).solve()
-        found = kept.solve(**updates)
-        assert found.backend == "piqp"
-        assert found.certificate(problem).is_accepted(1e-7, 1e-6, 1e-7)
-        np.testing.assert_allclose(found.x, fresh.x, atol=1e-9)
+        solution = solver.solve(**updates)
+        assert solution.backend == "piqp"
+        assert solution.certificate(problem).is_accepted(1e-7, 1e-6, 1e-7)
+        np.testing.assert_allclose(solution.x, fresh.x, atol=1e-9)
 
 
 @pytest.mark.parametrize(("low", "high"), [(0.5, 1.0), (-1.0, -0.5), (0.25, 0.25)])
-def test_a_row_without_anything_left_to_choose_is_still_checked(low: float, high: float) -> None:
-    """A battery whose ranges are zero but whose balance is not has no plan."""
+def test_a_row_of_fixed_variables_is_still_checked(low: float, high: float) -> None:
+    """A battery with zero ranges and a nonzero energy balance is infeasible."""
     program = QuadraticProgram(
         quadratic=sparse.csc_matrix((2, 2)),
         linear=np.zeros(2),
@@ -94,15 +96,15 @@ def test_a_row_without_anything_left_to_choose_is_still_checked(low: float, high
     )
     assert solve(program, "piqp").status is SolveStatus.INFEASIBLE
     met = replace(program, lower=np.array([low, low, 0.0]), upper=np.array([high, low, 0.0]))
-    found = solve(met, "piqp")
-    assert (found.status, found.backend) == (SolveStatus.OPTIMAL, "piqp")
-    np.testing.assert_array_equal(found.x, [low, 0.0])
+    solution = solve(met, "piqp")
+    assert (solution.status, solution.backend) == (SolveStatus.OPTIMAL, "piqp")
+    np.testing.assert_array_equal(solution.x, [low, 0.0])
 
 
 @pytest.mark.parametrize("charge_mw", [0.0, 0.3])
 @pytest.mark.parametrize("power", [1e-6, 1.0, 1e3])
-def test_storage_that_costs_nothing_is_solved_and_proved(charge_mw: float, power: float) -> None:
-    """Many plans are equally good, of which none is a corner: the answer still needs its proof."""
+def test_storage_without_costs_is_solved_and_certified(charge_mw: float, power: float) -> None:
+    """The optimum is not unique, but the solution still needs a valid certificate."""
     battery = Battery(
         name="free",
         bus=BusId("a"),
@@ -113,15 +115,15 @@ def test_storage_that_costs_nothing_is_solved_and_proved(charge_mw: float, power
         discharge_efficiency=0.9,
     )
     horizon = Horizon(start="2026-11-22T00:00:00+00:00", interval_minutes=60, interval_count=24)
-    blank = np.zeros(24)
-    site = Site.of("a", 0, [battery], horizon, 1.0, blank, blank)
-    own = stack([site])
-    for price in (np.ones(24), np.repeat([1.0, 3.0], 12), blank):
-        asked = replace(own, linear=own.linear - site.inject_p.T @ (power * price))
-        found = solve(asked, "piqp", FINE)
-        assert found.backend == "piqp"
-        best = asked.objective(solve(asked, "clarabel", FINE).x)
-        assert asked.objective(found.x) == pytest.approx(best, abs=1e-7 * power + 2e-9)
-        certificate = found.certificate(asked)
+    zeros = np.zeros(24)
+    site = Site.of("a", 0, [battery], horizon, 1.0, zeros, zeros)
+    program = stack([site])
+    for price in (np.ones(24), np.repeat([1.0, 3.0], 12), zeros):
+        problem = replace(program, linear=program.linear - site.inject_p.T @ (power * price))
+        solution = solve(problem, "piqp", FINE)
+        assert solution.backend == "piqp"
+        best = problem.objective(solve(problem, "clarabel", FINE).x)
+        assert problem.objective(solution.x) == pytest.approx(best, abs=1e-7 * power + 2e-9)
+        certificate = solution.certificate(problem)
         assert certificate.primal <= 1e-8
         assert certificate.dual <= 1e-7 * max(1.0, power)
