@@ -18,6 +18,7 @@ from tests.support.admm_oracle import (
 )
 from tests.support.admm_oracle import yingkou as read
 from tests.support.strategies import scenarios
+from tests.support.sweep_size import sweep_size
 from veilgrid.coordination.baselines import alone, central, least_violation, stack
 from veilgrid.coordination.outcome import RunStatus
 from veilgrid.errors import InputError
@@ -30,7 +31,7 @@ from veilgrid.scenario.scenario import Scenario
 
 
 @given(scenario=scenarios(has_limits=True))
-@settings(max_examples=40)
+@settings(max_examples=sweep_size(15, 40))
 def test_central_is_the_optimum_of_the_explicit_formulation(scenario: Scenario) -> None:
     """Constraints in net demands must be equivalent to explicit flow and voltage variables."""
     day, limits = scenario.day(), Limits.of(scenario.network)
@@ -66,7 +67,7 @@ def test_central_of_a_day_where_voltages_and_ratings_bind_is_the_explicit_optimu
 
 
 @given(scenario=scenarios())
-@settings(max_examples=30)
+@settings(max_examples=sweep_size(10, 30))
 def test_standalone_planning_solves_each_site_separately(scenario: Scenario) -> None:
     """A stacked solve that coupled two sites would give one the other's flexibility."""
     day = scenario.day()
@@ -92,7 +93,7 @@ def test_standalone_planning_solves_each_site_separately(scenario: Scenario) -> 
 
 
 @given(scenario=scenarios())
-@settings(max_examples=25)
+@settings(max_examples=sweep_size(10, 25))
 def test_planning_together_never_costs_more_than_alone(scenario: Scenario) -> None:
     """Without limits, the stand-alone plans are a feasible point of the central problem."""
     day = scenario.day()

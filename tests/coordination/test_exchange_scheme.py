@@ -9,6 +9,7 @@ from hypothesis import strategies as st
 
 from tests.support.admm_oracle import OPTIMA, in_other_units, shuffled, tightened, yingkou
 from tests.support.strategies import scenarios
+from tests.support.sweep_size import sweep_size
 from veilgrid.coordination.baselines import central
 from veilgrid.coordination.coordinator import (
     BUDGET_OVERRUN_MAX,
@@ -43,7 +44,7 @@ def plan_and_check(scenario: Scenario, **options):
 
 
 @given(scenario=scenarios(has_limits=True))
-@settings(max_examples=40)
+@settings(max_examples=sweep_size(15, 40))
 def test_random_networks_are_planned_at_the_optimum(scenario: Scenario) -> None:
     """The cost equals the central optimum for all device kinds, limits and base powers."""
     day, limits = scenario.day(), Limits.of(scenario.network)
@@ -339,7 +340,7 @@ def test_the_iteration_limit_returns_the_last_iterate() -> None:
     relaxation=st.sampled_from([1.0, 1.4, 1.7, 1.9]),
     evenness=st.sampled_from([0.0, 0.5, 1.0]),
 )
-@settings(max_examples=8)
+@settings(max_examples=sweep_size(5, 8))
 def test_the_optimum_does_not_depend_on_the_settings(
     memory: int, interval: int, relaxation: float, evenness: float
 ) -> None:

@@ -10,6 +10,7 @@ from hypothesis import strategies as st
 from scipy import optimize
 
 from tests.support.strategies import scenarios
+from tests.support.sweep_size import sweep_size
 from veilgrid.coordination.baselines import central
 from veilgrid.coordination.neighbour.local_problem import polygon, polygon_minimum
 from veilgrid.coordination.neighbour.scheme import NeighbourSettings, plan_neighbour
@@ -188,7 +189,7 @@ def test_a_warm_start_does_no_harm() -> None:
 
 
 @given(scenario=scenarios(has_limits=True))
-@settings(max_examples=25, deadline=None, suppress_health_check=list(HealthCheck))
+@settings(max_examples=sweep_size(10, 25), deadline=None, suppress_health_check=list(HealthCheck))
 def test_a_converged_plan_is_optimal(scenario: Scenario) -> None:
     """The cost equals the central optimum for all device kinds, limits and base powers.
 
@@ -272,7 +273,7 @@ def test_progress_is_reported_each_iteration() -> None:
     seed=st.integers(0, 2**32 - 1),
     reach=st.floats(0.1, 2.0),
 )
-@settings(max_examples=30, deadline=None)
+@settings(max_examples=sweep_size(10, 30), deadline=None)
 def test_polygon_minimum_is_the_minimum(seed: int, reach: float) -> None:
     rng = np.random.default_rng(seed)
     root = rng.normal(size=(2, 2))

@@ -9,6 +9,7 @@ from hypothesis import strategies as st
 from scipy import sparse
 
 from tests.support.strategies import networks, scenarios
+from tests.support.sweep_size import sweep_size
 from veilgrid.bench.dispatch import copies
 from veilgrid.coordination.baselines import central
 from veilgrid.coordination.network_step import NetworkStep, box_dual
@@ -25,7 +26,7 @@ seeds = st.integers(0, 2**32 - 1)
 
 
 @given(seed=seeds, count=st.integers(1, 8), rank=st.integers(0, 8), exponent=st.integers(-3, 3))
-@settings(max_examples=150)
+@settings(max_examples=sweep_size(50, 150))
 def test_box_dual_finds_the_minimum_of_any_semidefinite_form(
     seed: int, count: int, rank: int, exponent: int
 ) -> None:
@@ -112,7 +113,7 @@ def nearest(
     scale=st.sampled_from([0.3, 1.0, 3.0]),
     is_corrected=st.booleans(),
 )
-@settings(max_examples=80)
+@settings(max_examples=sweep_size(30, 80))
 def test_the_projection_is_the_nearest_point_that_the_network_can_carry(
     network: Network, seed: int, scale: float, is_corrected: bool
 ) -> None:
@@ -152,7 +153,7 @@ def test_the_projection_is_the_nearest_point_that_the_network_can_carry(
 
 
 @given(network=networks(has_limits=True), seed=seeds, distance=st.sampled_from([0.0, 1e-3, 0.1]))
-@settings(max_examples=60)
+@settings(max_examples=sweep_size(20, 60))
 def test_intervals_that_are_screened_out_violate_no_limit(
     network: Network, seed: int, distance: float
 ) -> None:
@@ -172,7 +173,7 @@ def test_intervals_that_are_screened_out_violate_no_limit(
 
 
 @given(network=networks(has_limits=False), seed=seeds)
-@settings(max_examples=30)
+@settings(max_examples=sweep_size(10, 30))
 def test_without_limits_one_price_clears_each_interval(network: Network, seed: int) -> None:
     rng = np.random.default_rng(seed)
     count, intervals = len(network.buses), 4
@@ -194,7 +195,7 @@ def test_without_limits_one_price_clears_each_interval(network: Network, seed: i
 
 
 @given(scenario=scenarios(has_limits=True), seed=seeds, size=st.sampled_from([0.1, 1.0, 10.0]))
-@settings(max_examples=40)
+@settings(max_examples=sweep_size(15, 40))
 def test_the_dual_bound_holds_for_arbitrary_prices(
     scenario: Scenario, seed: int, size: float
 ) -> None:
@@ -224,7 +225,7 @@ def test_the_dual_bound_holds_for_arbitrary_prices(
 
 
 @given(scenario=scenarios(has_limits=True))
-@settings(max_examples=25)
+@settings(max_examples=sweep_size(10, 25))
 def test_optimal_prices_certify_the_optimum(scenario: Scenario) -> None:
     """Strong duality: at the right prices the bound meets the cost."""
     day, limits = scenario.day(), Limits.of(scenario.network)

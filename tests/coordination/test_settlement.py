@@ -9,6 +9,7 @@ from hypothesis import strategies as st
 
 from tests.support.admm_oracle import tightened
 from tests.support.strategies import scenarios
+from tests.support.sweep_size import sweep_size
 from veilgrid.coordination.baselines import alone, central
 from veilgrid.coordination.optimality_gap import DayCertificate, certify, certify_alone, turnover
 from veilgrid.coordination.outcome import RunStatus
@@ -34,7 +35,7 @@ def plan_and_settle(scenario: Scenario):
 
 
 @given(scenario=scenarios(has_limits=True))
-@settings(max_examples=30)
+@settings(max_examples=sweep_size(10, 30))
 def test_payments_sum_to_zero_and_costs_sum_to_the_cost_of_the_plan(
     scenario: Scenario,
 ) -> None:
@@ -53,7 +54,7 @@ def test_payments_sum_to_zero_and_costs_sum_to_the_cost_of_the_plan(
 
 
 @given(scenario=scenarios(has_limits=True))
-@settings(max_examples=30)
+@settings(max_examples=sweep_size(10, 30))
 def test_the_congestion_rent_matches_the_shadow_prices_at_the_optimum(scenario: Scenario) -> None:
     """The rent is computed in two ways that share only the prices."""
     day, best, settlement = plan_and_settle(scenario)
@@ -74,7 +75,7 @@ def test_binding_limits_make_a_rent_that_the_accounts_show() -> None:
 
 
 @given(scenario=scenarios())
-@settings(max_examples=25)
+@settings(max_examples=sweep_size(10, 25))
 def test_without_limits_nobody_is_worse_off_than_alone(scenario: Scenario) -> None:
     """At prices between the tariffs a site's own plan costs at most what it costs alone."""
     day, best, settlement = plan_and_settle(scenario)
@@ -84,7 +85,7 @@ def test_without_limits_nobody_is_worse_off_than_alone(scenario: Scenario) -> No
 
 
 @given(scenario=scenarios())
-@settings(max_examples=20)
+@settings(max_examples=sweep_size(5, 20))
 def test_standalone_accounts_balance(scenario: Scenario) -> None:
     day = scenario.day()
     outcome = alone(day)
@@ -100,12 +101,13 @@ def test_standalone_accounts_balance(scenario: Scenario) -> None:
 
 
 @given(amount=st.floats(-1e9, 1e9))
+@settings(max_examples=sweep_size(25, 100))
 def test_micro_units_are_nearest(amount: float) -> None:
     assert abs(micro(amount) - amount * MICRO) <= 0.5
 
 
 @given(scenario=scenarios(has_limits=True), data=st.data())
-@settings(max_examples=30)
+@settings(max_examples=sweep_size(10, 30))
 def test_a_plan_shifted_by_one_per_cent_is_rejected_or_no_better(
     scenario: Scenario, data: st.DataObject
 ) -> None:

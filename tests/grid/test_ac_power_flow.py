@@ -9,6 +9,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from tests.support.strategies import networks
+from tests.support.sweep_size import sweep_size
 from veilgrid.grid.ac_power_flow import ac_flow, electrical_check
 from veilgrid.grid.lindistflow import flows
 from veilgrid.grid.network import Network
@@ -55,7 +56,7 @@ def _oracle(network: Network, demand_p, demand_q, interval: int):
     return voltage, exchange
 
 
-@settings(max_examples=60)
+@settings(max_examples=sweep_size(20, 60))
 @given(network=networks(bus_count_max=12), seed=st.integers(0, 2**32 - 1))
 def test_voltages_and_exchange_equal_power_grid_model(network: Network, seed: int) -> None:
     network = dataclasses.replace(
@@ -91,7 +92,7 @@ def _with_ratios_and_shunts(network: Network, seed: int) -> Network:
     return dataclasses.replace(network, branches=tuple(branches), buses=tuple(buses))
 
 
-@settings(max_examples=40)
+@settings(max_examples=sweep_size(15, 40))
 @given(network=networks(), seed=st.integers(0, 2**32 - 1))
 def test_behind_tapped_transformers_and_shunts_voltages_solve_the_nodal_equations(
     network: Network, seed: int
@@ -120,6 +121,7 @@ def test_behind_tapped_transformers_and_shunts_voltages_solve_the_nodal_equation
 
 
 @given(network=networks(), seed=st.integers(0, 2**32 - 1))
+@settings(max_examples=sweep_size(25, 100))
 def test_kirchhoff_holds_at_every_bus(network: Network, seed: int) -> None:
     demand_p, demand_q = _demands(network, seed)
     state, tree = ac_flow(network.tree, demand_p, demand_q), network.tree
@@ -140,6 +142,7 @@ def test_kirchhoff_holds_at_every_bus(network: Network, seed: int) -> None:
 
 
 @given(network=networks(), seed=st.integers(0, 2**32 - 1))
+@settings(max_examples=sweep_size(25, 100))
 def test_the_exchange_equals_demand_plus_losses(network: Network, seed: int) -> None:
     demand_p, demand_q = _demands(network, seed)
     state = ac_flow(network.tree, demand_p, demand_q)
@@ -148,6 +151,7 @@ def test_the_exchange_equals_demand_plus_losses(network: Network, seed: int) -> 
 
 
 @given(network=networks(bus_count_max=5), seed=st.integers(0, 2**32 - 1))
+@settings(max_examples=sweep_size(25, 100))
 def test_small_demands_agree_with_lindistflow(network: Network, seed: int) -> None:
     demand_p, demand_q = (1e-4 * demand for demand in _demands(network, seed))
     network = dataclasses.replace(
@@ -203,6 +207,7 @@ def test_limits_and_ratings_are_checked_without_the_margin() -> None:
 
 
 @given(network=networks(bus_count_max=5), seed=st.integers(0, 2**32 - 1), share=st.data())
+@settings(max_examples=sweep_size(25, 100))
 def test_the_check_separates_a_tiny_violation_from_a_tiny_margin(network, seed, share) -> None:
     demand_p, demand_q = _demands(network, seed)
     tree = network.tree

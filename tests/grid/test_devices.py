@@ -4,10 +4,11 @@ import dataclasses
 
 import numpy as np
 import pytest
-from hypothesis import assume, given
+from hypothesis import assume, given, settings
 from hypothesis import strategies as st
 
 from tests.support.strategies import DRAWERS, devices, horizons
+from tests.support.sweep_size import sweep_size
 from veilgrid.grid.devices import (
     DEVICE_KINDS,
     Battery,
@@ -38,6 +39,7 @@ def test_every_kind_has_a_strategy() -> None:
 
 @pytest.mark.parametrize("kind", sorted(DEVICE_KINDS))
 @given(data=st.data(), base_mva=st.sampled_from([1.0, 0.1, 25.0]))
+@settings(max_examples=sweep_size(25, 100))
 def test_uncontrolled_setpoints_satisfy_the_device_constraints(kind, data, base_mva) -> None:
     horizon = data.draw(horizons())
     device = data.draw(devices(kind, horizon))
@@ -51,6 +53,7 @@ def test_uncontrolled_setpoints_satisfy_the_device_constraints(kind, data, base_
     "kind", ["battery", "ev_charger", "flexible_load", "generator", "heat_pump"]
 )
 @given(data=st.data(), share=st.floats(0.0, 1.0))
+@settings(max_examples=sweep_size(25, 100))
 def test_uncontrolled_setpoints_respect_reserves_and_minimum_powers(kind, data, share) -> None:
     horizon = data.draw(horizons())
     device = data.draw(devices(kind, horizon))
@@ -74,6 +77,7 @@ def test_uncontrolled_setpoints_respect_reserves_and_minimum_powers(kind, data, 
 
 @pytest.mark.parametrize("kind", sorted(DEVICE_KINDS))
 @given(data=st.data())
+@settings(max_examples=sweep_size(25, 100))
 def test_the_base_changes_no_cost_and_no_power(kind, data) -> None:
     horizon = data.draw(horizons())
     device = data.draw(devices(kind, horizon))
@@ -90,6 +94,7 @@ def test_the_base_changes_no_cost_and_no_power(kind, data) -> None:
 
 
 @given(data=st.data())
+@settings(max_examples=sweep_size(25, 100))
 def test_a_battery_cannot_create_energy(data) -> None:
     horizon = data.draw(horizons())
     battery = data.draw(devices("battery", horizon))
@@ -218,6 +223,7 @@ def test_a_heat_pump_that_is_too_small_is_found() -> None:
 
 @pytest.mark.parametrize("kind", ["battery", "heat_pump"])
 @given(data=st.data())
+@settings(max_examples=sweep_size(25, 100))
 def test_stored_energy_is_bounded_and_has_its_final_minimum(kind, data) -> None:
     horizon = data.draw(horizons())
     device = data.draw(devices(kind, horizon))

@@ -3,10 +3,11 @@
 from dataclasses import replace
 
 import numpy as np
-from hypothesis import given
+from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from tests.support.strategies import networks
+from tests.support.sweep_size import sweep_size
 from veilgrid.grid.lindistflow import Correction, Limits, charging_injection, flows
 from veilgrid.grid.network import Branch, Bus, BusId, Network
 
@@ -18,6 +19,7 @@ def _demands(network: Network, seed: int, interval_count: int = 3):
 
 
 @given(network=networks(), seed=st.integers(0, 2**32 - 1))
+@settings(max_examples=sweep_size(25, 100))
 def test_the_substation_exchanges_the_sum_of_all_demands(network: Network, seed: int) -> None:
     demand_p, demand_q = _demands(network, seed)
     state = flows(network.tree, demand_p, demand_q)
@@ -28,6 +30,7 @@ def test_the_substation_exchanges_the_sum_of_all_demands(network: Network, seed:
 
 
 @given(network=networks(has_charging=False), seed=st.integers(0, 2**32 - 1))
+@settings(max_examples=sweep_size(25, 100))
 def test_voltages_are_the_drops_along_the_path(network: Network, seed: int) -> None:
     demand_p, demand_q = _demands(network, seed)
     state, tree = flows(network.tree, demand_p, demand_q), network.tree
@@ -47,6 +50,7 @@ def test_voltages_are_the_drops_along_the_path(network: Network, seed: int) -> N
 
 
 @given(network=networks(has_limits=True), seed=st.integers(0, 2**32 - 1))
+@settings(max_examples=sweep_size(25, 100))
 def test_each_bus_keeps_its_own_limits_per_unit_of_nominal(network: Network, seed: int) -> None:
     rng = np.random.default_rng(seed)
     buses = tuple(
@@ -70,6 +74,7 @@ def test_each_bus_keeps_its_own_limits_per_unit_of_nominal(network: Network, see
 
 
 @given(network=networks(has_limits=True), seed=st.integers(0, 2**32 - 1), data=st.data())
+@settings(max_examples=sweep_size(25, 100))
 def test_a_constraint_row_matches_the_excess_computed_from_flows(
     network: Network, seed: int, data: st.DataObject
 ) -> None:

@@ -9,6 +9,7 @@ from hypothesis import strategies as st
 from scipy.optimize import Bounds, LinearConstraint, milp
 
 from tests.support.strategies import scenarios
+from tests.support.sweep_size import sweep_size
 from veilgrid.errors import ScenarioError
 from veilgrid.grid.contract import Contract
 from veilgrid.grid.devices import Battery, Photovoltaic
@@ -44,7 +45,7 @@ def contracts(draw: st.DrawFn, scenario: Scenario) -> tuple[Contract, ...]:
     )
 
 
-@settings(max_examples=40)
+@settings(max_examples=sweep_size(15, 40))
 @given(scenario=scenarios(), data=st.data())
 def test_contracts_are_read_as_they_were_written(scenario: Scenario, data: st.DataObject) -> None:
     scenario = replace(scenario, contracts=data.draw(contracts(scenario)))
@@ -57,7 +58,7 @@ def test_contracts_are_read_as_they_were_written(scenario: Scenario, data: st.Da
                 )
 
 
-@settings(max_examples=40)
+@settings(max_examples=sweep_size(15, 40))
 @given(scenario=scenarios(), data=st.data())
 def test_an_uncontrolled_site_pays_its_own_tariff_fees_and_peak(
     scenario: Scenario, data: st.DataObject
@@ -279,7 +280,7 @@ def test_the_optimum_with_contracts_matches_an_independent_milp(seed: int) -> No
     assert plan.cost <= plan.cost_alone + 1e-6
 
 
-@pytest.mark.parametrize("seed", range(12))
+@pytest.mark.parametrize("seed", range(sweep_size(4, 12)))
 def test_a_selling_price_above_the_buying_price_has_a_bounded_optimum(seed: int) -> None:
     """A site's tariff has a feed-in credit, and some prices are negative."""
     scenario, rng = _neighbours(seed), np.random.default_rng(seed)

@@ -4,6 +4,7 @@ import importlib.util
 import json
 import sys
 from datetime import date
+from functools import cache
 from pathlib import Path
 from types import ModuleType
 
@@ -35,6 +36,13 @@ def _uncontrolled(scenario: Scenario):
     return day.demands(day.uncontrolled)
 
 
+@cache
+def _uncontrolled_day(name: str):
+    """Return the network and the uncontrolled demands of a bundled day, which is read once."""
+    scenario = open_scenario(name)
+    return scenario.network, *_uncontrolled(scenario)
+
+
 def test_a_summer_and_a_winter_week_are_bundled_within_three_megabytes() -> None:
     assert len(DAYS) == 14
     assert BUNDLED_DAY in DAYS
@@ -56,18 +64,13 @@ def test_uncontrolled_operation_of_the_default_day_breaks_the_upper_voltage_limi
 
 
 def test_the_upper_voltage_limit_is_broken_uncontrolled_on_about_half_of_the_days() -> None:
-    scenarios = [open_scenario(name) for name in DAYS]
-    checks = [
-        electrical_check(scenario.network, *_uncontrolled(scenario)) for scenario in scenarios
-    ]
+    checks = [electrical_check(*_uncontrolled_day(name)) for name in DAYS]
     assert 5 <= sum(not check.passed for check in checks) <= 9
 
 
 @pytest.mark.parametrize("name", DAYS)
 def test_lindistflow_stays_within_the_voltage_margin(name: str) -> None:
-    scenario = open_scenario(name)
-    network = scenario.network
-    demand_p, demand_q = _uncontrolled(scenario)
+    network, demand_p, demand_q = _uncontrolled_day(name)
     exact = ac_flow(network.tree, demand_p, demand_q).magnitude
     linear = np.sqrt(flows(network.tree, demand_p, demand_q).voltage_squared)
     assert np.abs(exact - linear).max() <= 1.4e-3 <= network.voltage_margin_pu

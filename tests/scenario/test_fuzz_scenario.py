@@ -5,6 +5,7 @@ import math
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
+from tests.support.sweep_size import sweep_size
 from veilgrid.errors import Finding, ScenarioError
 from veilgrid.scenario.folders import open_scenario
 from veilgrid.scenario.scenario import Scenario
@@ -65,7 +66,7 @@ def _mutations(draw: st.DrawFn) -> dict[str, bytes]:
     return files
 
 
-@settings(max_examples=300)
+@settings(max_examples=sweep_size(105, 300))
 @given(files=_mutations())
 @example(files={})
 @example(files={**FILES, "scenario.toml": b"x = " + b"[" * 5000})
@@ -83,7 +84,7 @@ def test_a_corrupted_folder_gives_only_validation_errors(files: dict[str, bytes]
         assert all(finding.where and finding.problem for finding in outcome)
 
 
-@settings(max_examples=100)
+@settings(max_examples=sweep_size(35, 100))
 @given(name=st.sampled_from(sorted(FILES)), contents=st.binary(max_size=200))
 def test_random_bytes_give_validation_errors(name: str, contents: bytes) -> None:
     outcome = _outcome({**FILES, name: contents})

@@ -1,8 +1,10 @@
 """pandapower nets become scenarios whose AC power flow equals pandapower's own."""
 
+import copy
 import dataclasses
 import json
 import warnings
+from functools import cache
 
 import numpy as np
 import pandas as pd
@@ -45,6 +47,12 @@ def _trafo(net, hv: int, lv: int, **options) -> int:
 
 
 def _net():
+    """Return a new copy of the test net. Copying is much faster than building it."""
+    return copy.deepcopy(_build_net())
+
+
+@cache
+def _build_net():
     """Build a 110/20 kV substation with two busbars, two feeders, an open tie and loads."""
     net = pp.create_empty_network(f_hz=50.0)
     hv = pp.create_bus(net, 110.0, name="hv")
@@ -452,8 +460,8 @@ def test_each_external_grid_with_a_part_of_its_own_gives_a_scenario() -> None:
     assert (first.name, second.name) == ("net-1", "net-2")
     assert second.network.slack_voltage_pu == 1.01
     expected = _pandapower_voltages(net)
+    voltages = _magnitudes(first) | _magnitudes(second)
     for index, name in net.bus.name.items():
-        voltages = _magnitudes(first) | _magnitudes(second)
         if name in voltages:
             assert voltages[name][0] == pytest.approx(expected[index], abs=1e-7)
     with pytest.raises(ScenarioError, match="2 external grids feed separate parts"):

@@ -3,9 +3,10 @@
 import numpy as np
 import pandas as pd
 import pytest
-from hypothesis import given
+from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from tests.support.sweep_size import sweep_size
 from veilgrid.errors import ScenarioError
 from veilgrid.scenario.scenario import Scenario
 
@@ -50,6 +51,7 @@ def times(day: str, minutes: int, *, are_ends: bool = False) -> pd.DatetimeIndex
     are_ends=st.booleans(),
     is_falling=st.booleans(),
 )
+@settings(max_examples=sweep_size(25, 100))
 def test_times_in_any_form_mean_the_same_prices(
     day: str, form: str, minutes: int, are_ends: bool, is_falling: bool
 ) -> None:
@@ -64,6 +66,7 @@ def test_times_in_any_form_mean_the_same_prices(
 
 
 @given(data=st.data(), day=st.sampled_from(sorted(HOURS)))
+@settings(max_examples=sweep_size(25, 100))
 def test_rows_with_offsets_may_be_in_any_order(data: st.DataObject, day: str) -> None:
     labels = times(day, 30).strftime(FORMS["with offset"])
     rows = data.draw(st.permutations([f"{time},{k},0\n" for k, time in enumerate(labels)]))

@@ -11,6 +11,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from tests.support.strategies import networks, scenarios
+from tests.support.sweep_size import sweep_size
 from veilgrid.errors import ScenarioError, SetupError
 from veilgrid.grid.ac_power_flow import electrical_check
 from veilgrid.grid.network import Network
@@ -33,7 +34,7 @@ def _assert_same(first: Scenario, second: Scenario) -> None:
             np.testing.assert_array_equal(getattr(device, field.name), getattr(twin, field.name))
 
 
-@settings(max_examples=50)
+@settings(max_examples=sweep_size(20, 50))
 @given(scenario=scenarios(has_limits=True))
 def test_reading_what_was_written_gives_the_same_scenario(scenario: Scenario) -> None:
     read = Scenario.from_files(scenario.files())
@@ -41,13 +42,13 @@ def test_reading_what_was_written_gives_the_same_scenario(scenario: Scenario) ->
     assert read.files() == scenario.files()
 
 
-@settings(max_examples=15)
+@settings(max_examples=sweep_size(5, 15))
 @given(scenario=scenarios())
 def test_pandas_tables_and_back_give_the_same_scenario(scenario: Scenario) -> None:
     _assert_same(scenario, Scenario.from_tables(scenario.tables()))
 
 
-@settings(max_examples=25)
+@settings(max_examples=sweep_size(10, 25))
 @given(scenario=scenarios(), data=st.data())
 def test_the_order_of_columns_and_of_keys_does_not_matter(scenario, data) -> None:
     tables = scenario.tables()
@@ -61,7 +62,7 @@ def test_the_order_of_columns_and_of_keys_does_not_matter(scenario, data) -> Non
     _assert_same(scenario, read)
 
 
-@settings(max_examples=25)
+@settings(max_examples=sweep_size(10, 25))
 @given(scenario=scenarios())
 def test_a_day_balances_and_costs_the_same_on_any_base(scenario: Scenario) -> None:
     day = scenario.day()
@@ -77,7 +78,7 @@ def test_a_day_balances_and_costs_the_same_on_any_base(scenario: Scenario) -> No
     assert other.cost(other.uncontrolled) == pytest.approx(day.cost(day.uncontrolled), abs=1e-7)
 
 
-@settings(max_examples=15)
+@settings(max_examples=sweep_size(5, 15))
 @given(network=networks(has_limits=True, has_ratios=True))
 def test_ratios_of_transformers_are_written_and_read(network: Network) -> None:
     day = open_scenario("six-bus")

@@ -19,6 +19,7 @@ from tests.support.committee_world import (
     Wrap,
     right,
 )
+from tests.support.sweep_size import IS_NIGHTLY, sweep_size
 from veilgrid.billing.protocol import SignedResult
 from veilgrid.machine import (
     START,
@@ -276,7 +277,7 @@ def four_party_trial(seed: int) -> str:
 
 def test_four_parties_get_the_right_result_despite_one_corrupt_party() -> None:
     """``make sim`` runs more seeds."""
-    assert {four_party_trial(seed) for seed in range(30)} == set(FOUR_PARTY_CAST)
+    assert {four_party_trial(seed) for seed in range(sweep_size(10, 30))} == set(FOUR_PARTY_CAST)
 
 
 def test_four_parties_keep_the_triple_that_worked() -> None:
@@ -513,11 +514,12 @@ def trial(seed: int) -> str:
 
 
 def test_no_adversary_gets_a_wrong_result_accepted_under_network_faults() -> None:
-    """Runs 40 seeds. To replay one of them:
+    """Runs one seed for each adversary, or 40 seeds in `make nightly`. To replay one:
 
     python -m veilgrid.runtime.simulator tests.simulation.test_committee:trial --seed N
     """
-    names = {trial(seed) for seed in range(40)}
+    seeds = range(40) if IS_NIGHTLY else (0, 1, 2, 3, 4, 9, 10, 14, 15)
+    names = {trial(seed) for seed in seeds}
     assert names == {*CAST, "nobody"}
 
 

@@ -1,11 +1,13 @@
 """A simulated masked day ends correctly under network faults, adversaries and crashes."""
 
+from functools import cache
 from typing import Any
 
 import msgspec
 import pytest
 
 from tests.support.small_day import small_day, small_scenario
+from tests.support.sweep_size import sweep_size
 from veilgrid.coordination.baselines import central
 from veilgrid.errors import ConfigError
 from veilgrid.grid.lindistflow import Limits
@@ -35,6 +37,7 @@ STORM = WeatherFaults(
 NODES = ("operator", "validator-1", "worker-1", "site-1")
 
 
+@cache
 def optimum() -> float:
     return DAY.cost(central(DAY, Limits.of(DAY.network)).setpoints)
 
@@ -74,7 +77,7 @@ def test_a_day_that_the_tariff_solves_is_settled_after_one_iteration() -> None:
     assert simulated.result.cost == pytest.approx(best, rel=2e-4)
 
 
-@pytest.mark.parametrize("seed", [0, *(pytest.param(s, marks=pytest.mark.slow) for s in (1, 37))])
+@pytest.mark.parametrize("seed", [0, 37, 1][: sweep_size(2, 3)])
 def test_a_day_has_the_same_result_under_network_faults_and_crashes(seed: int) -> None:
     """A crash of any process at any write must not change the payments."""
     crashes = tuple(Crash(node=node, at_step=3 + k) for k, node in enumerate(NODES))

@@ -19,10 +19,11 @@ from tests.support.ledger_runs import (
     with_twins,
 )
 from tests.support.ledger_world import REPLICAS
+from tests.support.sweep_size import sweep_size
 from veilgrid.runtime.simulator import CALM, Violation, World, replay_command, sweep
 
 ROOT = Path(__file__).parents[2]
-SEEDS = 120
+SEEDS = sweep_size(20, 120)
 
 
 @pytest.mark.parametrize("simulation", SIMULATIONS, ids=lambda s: s.__name__)

@@ -7,6 +7,7 @@ import pytest
 from threadpoolctl import threadpool_limits
 
 from tests.masked.test_masked import yingkou
+from tests.support.sweep_size import IS_NIGHTLY
 from veilgrid.coordination.baselines import central
 from veilgrid.grid.day import Day
 from veilgrid.grid.lindistflow import Limits
@@ -16,7 +17,9 @@ from veilgrid.plan.day_plan import DayPlan
 from veilgrid.plan.pipeline import plan_day
 from veilgrid.scenario.folders import open_scenario
 from veilgrid.secret import SeededRandomness
+from veilgrid.study.attacks import dispatcher
 from veilgrid.study.attacks.cases import ATTACKED, CASES, attack_plan, default_site
+from veilgrid.study.attacks.dispatcher import PREMIUMS
 from veilgrid.study.leakage.audit import AUDITED, audit
 from veilgrid.study.leakage.masked import _attack_linkability
 from veilgrid.study.leakage.outsider import Sizes, audit_public, shape_from
@@ -33,6 +36,15 @@ EXPECTED = {
 _PLANS: dict[tuple[str, str], DayPlan] = {}
 
 
+def limit_premiums(monkeypatch: pytest.MonkeyPatch, scheme: str) -> None:
+    """Try only the lowest and the highest premium on a ledger, except in `make nightly`.
+
+    Every premium takes a whole run of the ledger, and the lowest is the hardest to detect.
+    """
+    if scheme.endswith("ledger") and not IS_NIGHTLY:
+        monkeypatch.setattr(dispatcher, "PREMIUMS", (min(PREMIUMS), max(PREMIUMS)))
+
+
 def honest(name: str, scheme: str) -> DayPlan:
     if (name, scheme) not in _PLANS:
         scenario = open_scenario(name) if name == "six-bus" else yingkou(name)
@@ -42,8 +54,11 @@ def honest(name: str, scheme: str) -> DayPlan:
 
 @pytest.mark.parametrize("scheme", [s for s in ATTACKED if s != "sealed"])  # in tests/sealed
 @pytest.mark.parametrize("case", CASES)
-def test_each_attack_has_the_expected_outcome_under_each_scheme(case: str, scheme: str) -> None:
+def test_each_attack_has_the_expected_outcome_under_each_scheme(
+    case: str, scheme: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """The outcome must be consistent with the attacker's gain."""
+    limit_premiums(monkeypatch, scheme)
     result = attack_plan(honest("six-bus", scheme), case, SeededRandomness(1))
     assert result.outcome == EXPECTED[case].get(scheme, "prevented"), result
     if result.outcome == "succeeded":
@@ -63,6 +78,7 @@ def test_each_attack_has_the_expected_outcome_under_each_scheme(case: str, schem
 
 def test_verification_is_what_prevents_the_dispatcher(monkeypatch: pytest.MonkeyPatch) -> None:
     """If validators accept everything, the favoured plan must succeed."""
+    limit_premiums(monkeypatch, "ledger")
     monkeypatch.setattr("veilgrid.masked.variants.plain_ledger.plan_refusal", lambda *_: "")
     result = attack_plan(honest("six-bus", "ledger"), "colluding-dispatcher", SeededRandomness(1))
     assert result.outcome == "succeeded"
@@ -70,8 +86,11 @@ def test_verification_is_what_prevents_the_dispatcher(monkeypatch: pytest.Monkey
 
 
 @pytest.mark.parametrize("scheme", ["neighbour", "central", "ledger"])
-def test_the_published_day_shows_the_published_pattern(scheme: str) -> None:
+def test_the_published_day_shows_the_published_pattern(
+    scheme: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """docs/protocols/masked.md compares these amounts with the published ones."""
+    limit_premiums(monkeypatch, scheme)
     plan = honest("06", scheme)
     by_case = {case: attack_plan(plan, case, SeededRandomness(1)) for case in CASES}
     for case, result in by_case.items():

@@ -14,6 +14,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from tests.support.sweep_size import sweep_size
 from veilgrid.tables.reader import (
     Notes,
     Wanted,
@@ -229,7 +230,7 @@ def written(line: Sequence[object], form: Form) -> str:
     )
 
 
-@settings(max_examples=400, deadline=None)
+@settings(max_examples=sweep_size(140, 400), deadline=None)
 @given(form=FORMS, rows=ROWS)
 def test_a_table_is_the_same_in_every_form_or_the_cause_is_named(
     form: Form, rows: list[tuple[str, Decimal, Decimal]]
