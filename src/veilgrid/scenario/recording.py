@@ -46,7 +46,7 @@ _SUPERSEDED: Final = re.compile(
 """Warnings of the reader that do not apply to a recording."""
 
 Gaps = dict[tuple[str, str], NDArray[np.bool_]]
-"""By table (``load_p_mw``) and column, which intervals have no reading."""
+"""Masks of the intervals without a reading, keyed by table (``load_p_mw``) and column."""
 
 
 @dataclass(frozen=True, kw_only=True)

@@ -21,7 +21,7 @@ _TARIFF_KEYS: Final = ("price", "buy", "sell")
 
 @dataclass(frozen=True, kw_only=True)
 class Source:
-    """How to read one file of a table. Empty fields are detected from the file.
+    """Options for reading one file of a table. Empty fields are detected from the file.
 
     Attributes
     ----------

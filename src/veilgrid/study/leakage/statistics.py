@@ -54,7 +54,7 @@ class FamilyResult(NamedTuple):
 
     @property
     def is_passed(self) -> bool:
-        """Whether no test distinguished the views."""
+        """Return True if no test distinguished the views."""
         return self.p_least > ALPHA
 
 
