@@ -86,6 +86,8 @@ def test_a_corrupted_folder_gives_only_validation_errors(files: dict[str, bytes]
 
 @settings(max_examples=sweep_size(35, 100))
 @given(name=st.sampled_from(sorted(FILES)), contents=st.binary(max_size=200))
+@example(name="available_mw.csv", contents=b"\x0b")
+@example(name="branches.csv", contents=b",,,\n,,,\n")
 def test_random_bytes_give_validation_errors(name: str, contents: bytes) -> None:
     outcome = _outcome({**FILES, name: contents})
     assert isinstance(outcome, Scenario) or any(f.where.startswith(name) for f in outcome)

@@ -126,9 +126,11 @@ def _lines(text: str) -> Iterator[str]:
 
 
 def sheet_of(file: str, text: str, separator: str, notes: Notes) -> Sheet | None:
-    """Split a text into rows, or report a syntax error and return ``None``."""
+    """Split a text into rows, or report a syntax error or an empty table and return ``None``."""
     error_count = len(notes.findings)
     rows = list(_rows(file, text, separator or ",", notes, is_strict=bool(separator)))
+    if not rows and len(notes.findings) == error_count:
+        notes.fault(file, "is empty")  # It holds only separators or blank characters.
     return Sheet("", separator, rows) if len(notes.findings) == error_count else None
 
 
