@@ -10,6 +10,7 @@ import pytest
 from tests.support.committee_sum import LAYOUT, mailbox_of, program_of
 from veilgrid.analytics.aggregate import program
 from veilgrid.analytics.aggregate.query import AggregateSpec, Source
+from veilgrid.analytics.local_committee import Gateways, portable_program
 from veilgrid.errors import InputError
 from veilgrid.machine import NodeId
 from veilgrid.mpc.inputs.gateways import gateways_of
@@ -123,7 +124,7 @@ def test_a_killed_party_that_is_started_again_is_back_for_the_next_round(tmp_pat
 def test_a_round_of_processes_gives_what_one_process_gives() -> None:
     sources = tuple(Source(name, "household", 0, 10) for name in SECRETS)
     told = program.AggregateRound(question=AggregateSpec(function="variance"), sources=sources)
-    task = NamedProgram(program.program_of, told, program.mailbox_of)
+    task = portable_program(told, Gateways(tuple(SECRETS)))
     plan = told.plan()
     (gateway,) = gateways_of(len(SECRETS), plan.layout.size)
     names, inputs = [gateway], {gateway: plan.encode([3.0, 4.5, 7.0]).reshape(-1)}

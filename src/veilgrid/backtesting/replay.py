@@ -297,7 +297,7 @@ def _without_windows(recorded: Scenario, start: int, stop: int) -> tuple:  # typ
 
 
 def _aggregator(options: _Options, members: tuple[int, ...]) -> Aggregator:
-    if options.scheme != "sealed":
+    if not SCHEMES[options.scheme].uses_mpc:
         return ClearAggregator(options.min_group_size)
     from veilgrid.control.secure_sums import SecureAggregator
 

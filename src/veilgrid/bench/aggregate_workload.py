@@ -11,8 +11,9 @@ from typing import Any, Final
 import msgspec
 import numpy as np
 
-from veilgrid.analytics.aggregate.program import AggregateRound, program_of
+from veilgrid.analytics.aggregate.program import AggregateRound
 from veilgrid.analytics.aggregate.query import AggregateSpec, Source, answer_steps
+from veilgrid.analytics.query import program_of
 from veilgrid.machine import NodeId
 from veilgrid.mpc import Party, Program, Steps
 from veilgrid.mpc.cleartext import Plain

@@ -16,12 +16,12 @@ from veilgrid.runtime.posix import require_posix
 
 _VERBS = {
     "run": "veilgrid.cli.run:run",
-    "compare": "veilgrid.cli.run:compare",
+    "compare": "veilgrid.cli.planning.compare:compare",
     "backtest": "veilgrid.cli.backtest:backtest",
     "forecast": "veilgrid.cli.forecast:forecast",
     "attack": "veilgrid.cli.attack:attack",
     "audit": "veilgrid.cli.audit:audit",
-    "report": "veilgrid.cli.run:report",
+    "report": "veilgrid.cli.planning.report:report",
     "new": "veilgrid.cli.new:new",
     "import": "veilgrid.cli.import_:import_",
     "aggregate": "veilgrid.cli.analytics.aggregate:aggregate",

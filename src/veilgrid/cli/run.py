@@ -11,8 +11,6 @@ from typing import Any
 import click
 
 from veilgrid.cli._resume import begun_with, finished
-from veilgrid.cli.planning.compare import compare
-from veilgrid.cli.planning.report import report
 from veilgrid.cli.planning.single_day import (
     BEST_EFFORT_HELP,
     SEED_HELP,
@@ -43,8 +41,6 @@ from veilgrid.scenario.folders import open_scenario
 from veilgrid.scenario.scenario import BUNDLED_DAY, Scenario
 from veilgrid.sealed.size_limits import shortcomings
 from veilgrid.secret import randomness_of
-
-__all__ = ["compare", "report", "run"]
 
 _DEFAULT_SCHEME = "exchange"
 _COORDINATIONS = ("neighbour", "exchange", "published")

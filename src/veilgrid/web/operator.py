@@ -15,6 +15,7 @@ from veilgrid.deploy.daily.store import load_record
 from veilgrid.deploy.service.bill_status import RunStatus, State, status_path
 from veilgrid.deploy.service.periods import period_of
 from veilgrid.deploy.settings import Settings
+from veilgrid.plan.schemes import uses_mpc
 from veilgrid.report.statements import days_text, period_text
 from veilgrid.scenario.folders import open_scenario
 from veilgrid.scenario.scenario import Scenario
@@ -121,6 +122,7 @@ class OperatorView(msgspec.Struct, frozen=True, kw_only=True):
 
     community: str
     scheme: str
+    uses_mpc: bool
     currency: str
     now: str
     today: str
@@ -176,6 +178,7 @@ def operator_view(host: HostFiles, processes: Sequence[Process], day: str = "") 
     return OperatorView(
         community=operator.deployment.name,
         scheme=operator.deployment.scheme,
+        uses_mpc=uses_mpc(operator.deployment.scheme),
         currency="" if scenario is None else scenario.currency,
         now=now.isoformat(timespec="seconds"),
         today=today,

@@ -7,6 +7,7 @@ import msgspec
 
 from veilgrid.billing.terms import BillingTerms
 from veilgrid.deploy.settings import DeploymentFile
+from veilgrid.plan.schemes import uses_mpc
 
 
 class Observer(msgspec.Struct, frozen=True):
@@ -52,7 +53,7 @@ def visibility(
             "At least one of your statements was not computed by the community's parties. Whoever "
             "computed it had your meter readings for that period."
         )
-    if deployment.scheme != "sealed":
+    if not uses_mpc(deployment.scheme):
         return Visibility(_masked_observers(), warnings)
     hosts = Counter(party.host for party in parties)
     count = len(parties)

@@ -1,8 +1,8 @@
 """The query for an aggregate without noise, and the program that its parties run [figures 3]."""
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
-from functools import cached_property, partial
+from functools import cached_property
 from typing import Any
 
 from veilgrid.analytics.aggregate.query import (
@@ -15,7 +15,6 @@ from veilgrid.analytics.aggregate.query import (
     plan_of,
 )
 from veilgrid.analytics.query import Reputations
-from veilgrid.analytics.query import program_of as round_program
 from veilgrid.analytics.reputation.update import (
     conduct_of,
     encode_reputations,
@@ -23,9 +22,8 @@ from veilgrid.analytics.reputation.update import (
     update_reputations,
 )
 from veilgrid.analytics.reputation.weights import TrustSettings
-from veilgrid.mpc import Engine, Mailbox, Program, Steps
+from veilgrid.mpc import Engine, Steps
 from veilgrid.mpc.inputs.batch import BulkBatch
-from veilgrid.mpc.inputs.gateways import GatewayMailbox, gateways_of
 from veilgrid.mpc.inputs.layout import Layout
 
 
@@ -65,18 +63,6 @@ class AggregateRound:
     def evaluate(self, mpc: Engine, batch: BulkBatch) -> Steps[dict[str, Any]]:
         """Compute and open the statistic."""
         return answer_steps(mpc, batch, self._plan)
-
-
-def mailbox_of(round_: AggregateRound) -> Callable[..., Mailbox]:
-    """Return the factory of a party's mailbox, whose clients are gateways."""
-    plan = round_.plan()
-    rows = gateways_of(len(plan.names), plan.layout.size)
-    return partial(GatewayMailbox, names=plan.names, layout=plan.layout, rows=rows)
-
-
-def program_of(round_: AggregateRound, mailbox: Mailbox) -> Program:
-    """Return the MPC program of one party."""
-    return round_program(round_, mailbox)
 
 
 class AggregateQuery:

@@ -29,6 +29,7 @@ from veilgrid.deploy.settings import (
 )
 from veilgrid.errors import Finding, InputError
 from veilgrid.pki import VALID_DAYS
+from veilgrid.plan.schemes import uses_mpc
 from veilgrid.scenario.folders import open_scenario
 from veilgrid.scenario.scenario import BUNDLED_DAY, Scenario
 
@@ -162,7 +163,7 @@ def init(
     counts = _counts(scheme == "masked", sites, parties, validators, workers)
     for role in ("operator", "party", "validator", "worker"):
         counts[role] = max(counts[role] - len([one for one in asked if one.role == role]), 0)
-    has_bulletin = bool(closes and scheme == "sealed" and counts["operator"])
+    has_bulletin = bool(closes and uses_mpc(scheme) and counts["operator"])
     if (prices or community_price) and not has_bulletin:
         problem = "needs --closes, the scheme sealed, and the operator on this host"
         raise InputError([Finding("--prices" if prices else "--community-price", problem)])
@@ -178,7 +179,7 @@ def init(
         is_software_accepted=not production and not requests,
         software_root=software_root,
         is_sealed=seal,
-        register=_register(found) if scheme == "sealed" else b"",
+        register=_register(found) if uses_mpc(scheme) else b"",
         data_of=lambda buses: found.own_part(buses).files(),
         requests=requests,
         inputs=inputs_text(prices) if has_bulletin else "",
@@ -199,7 +200,7 @@ def init(
         click.echo(json.dumps(_summary(folder, plan, processes) | {"remarks": remarks}))
     else:
         _show(folder, plan, processes)
-        if scheme == "sealed":
+        if uses_mpc(scheme):
             _warn_small_groups(found)
     return 0
 
@@ -221,7 +222,7 @@ def _next_day(
     before = KeyFolder.open(folder).deployment()
     found = open_scenario(scenario)
     remarks = tell(found.remarks)
-    is_sealed = before.scheme == "sealed"
+    is_sealed = uses_mpc(before.scheme)
     day = NextDay(
         scenario=_reference(scenario, folder),
         buses=tuple(str(site.name) for site in found.day().sites),
@@ -345,7 +346,7 @@ def _show(folder: Path, plan: scaffold.DeploymentPlan, processes: list[ProcessEn
     click.echo(f"certificates are valid for {plan.valid_days:g} days")
     if plan.is_software_accepted:
         click.echo("attestation: software is accepted; it is not hardware and proves nothing")
-    if plan.scheme == "sealed" and roles["party"] < _PARTIES:
+    if uses_mpc(plan.scheme) and roles["party"] < _PARTIES:
         click.echo(
             f"{_PARTIES} parties, each run by another organisation, are recommended: with "
             f"{roles['party']}, one failed party stops the day"

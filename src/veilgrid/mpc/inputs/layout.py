@@ -6,7 +6,8 @@ validated together.
 """
 
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
+from itertools import accumulate
 
 import numpy as np
 import numpy.typing as npt
@@ -149,6 +150,7 @@ class Layout:
 
     parts: tuple[Part, ...]
     equations: tuple[Equal, ...] = ()
+    _starts: dict[str, int] = field(default_factory=dict, init=False, repr=False)
 
     def __post_init__(self) -> None:
         """Reject an inconsistent layout."""
@@ -177,13 +179,11 @@ class Layout:
 
     def start(self, name: str) -> int:
         """Return where a part begins."""
-        at = 0
-        for part in self.parts:
-            if part.name == name:
-                return at
-            at += self.size_of(part)
-        invariant(False, "a part that is asked for exists")
-        return at
+        if not self._starts:  # Layouts of regional histograms have about 200 parts.
+            ends = accumulate(map(self.size_of, self.parts), initial=0)
+            self._starts.update(zip([part.name for part in self.parts], ends, strict=False))
+        invariant(name in self._starts, "a part that is asked for exists")
+        return self._starts[name]
 
     def bound(self, name: str) -> int:
         """Return the largest magnitude of a part's values in a valid input."""
