@@ -52,7 +52,7 @@ _WIDTH, _HEIGHT, _GAP = 270, 230, 60
 
 def bench_growth(
     sizes: Sequence[tuple[str, int, tuple[int, ...]]] = SIZES,
-    told: Callable[[str], None] = lambda _: None,
+    progress: Callable[[str], None] = lambda _: None,
 ) -> list[dict[str, Any]]:
     """Return seconds, megabytes, rounds and memory for each workload and size.
 
@@ -62,7 +62,7 @@ def bench_growth(
     for kind, n, counts in sizes:
         for count in counts:
             ours = measured(Workload(kind, count, (n - 1) // 2), n)
-            told(f"{count} {kind}, {n} parties: {ours['seconds']:.2f} s")
+            progress(f"{count} {kind}, {n} parties: {ours['seconds']:.2f} s")
             rows.append(
                 {
                     "what": kind,

@@ -28,7 +28,7 @@ SIZES: Final[tuple[tuple[str, int, tuple[int, ...]], ...]] = (
 
 def bench_growth(
     sizes: Sequence[tuple[str, int, tuple[int, ...]]] = SIZES,
-    told: Callable[[str], None] = lambda _: None,
+    progress: Callable[[str], None] = lambda _: None,
 ) -> list[dict[str, Any]]:
     """Return seconds, megabytes, rounds and memory of each kind of round and number of inputs.
 
@@ -41,7 +41,7 @@ def bench_growth(
     for kind, n, counts in sizes:
         for count in counts:
             row = _measured(kind, n, count)
-            told(f"{kind}, {count} inputs, {n} parties: {row['seconds']:.2f} s")
+            progress(f"{kind}, {count} inputs, {n} parties: {row['seconds']:.2f} s")
             rows.append(row)
     return rows
 

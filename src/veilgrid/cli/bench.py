@@ -11,6 +11,7 @@ from rich.console import Console
 from rich.table import Table
 
 from veilgrid.bench.dispatch import SIZES, Row, bench_dispatch
+from veilgrid.bench.labels import format_label
 from veilgrid.errors import Finding, InputError
 from veilgrid.scenario.scenario import BUNDLED_DAY
 
@@ -53,7 +54,7 @@ def _print(name: str, rows: list[Row], as_json: bool, columns: tuple[str, ...]) 
     for column in columns:
         table.add_column(column, justify="left" if column in ("what", "status") else "right")
     for row in rows:
-        values = [row.get(column) for column in columns]
+        values = [format_label(row[key]) if key == "what" else row.get(key) for key in columns]
         table.add_row(
             *("-" if v is None else f"{v:.3g}" if isinstance(v, float) else str(v) for v in values)
         )
@@ -131,7 +132,7 @@ def mpc(
 
 def _growth(name: str, measure: Any, page: Path | None, as_json: bool) -> int:
     """Run the scaling benchmark of a module that has ``bench_growth`` and ``update``."""
-    rows = measure.bench_growth(told=_log)
+    rows = measure.bench_growth(progress=_log)
     for path in measure.update(page, rows) if page else []:
         click.echo(f"wrote {path}", err=True)
     columns = ("what", "parties", "count", "seconds", "megabytes", "rounds", "peak_megabytes")
