@@ -89,6 +89,9 @@ def test_absent_and_faulty_members_are_left_out_and_return_in_the_next_replan(
     assert b"secret-name" not in msgspec.msgpack.encode(bulletin)
     known = community.known("site-1", NEXT, bulletin)
     assert {known.buses[bus] for bus in known.public.flexible} == {"home-3", "home-4", "home-5"}
+    reserve_kw = 1e3 * known.registered.base_mva * known.public.register.limits.correction.rating
+    branches = [known.buses.index(bus) for bus in ("home-1", "home-2")]
+    assert reserve_kw[branches, 0] == pytest.approx([10, 5]), "both absent homes, and the far one"
     devices.write_text(valid)
     replan = Turn(2.0, NEXT.day, "06:00")
     bulletin = community.open(replan, SITES)
