@@ -335,7 +335,9 @@ def test_a_run_with_too_few_members_fails_visibly_and_is_repeated_with_new_readi
     assert street.statuses()[str(DAYS[0])] == status
     assert status.state == "failed"
     assert "fewer than 3 members have submitted valid readings" in status.detail
+    assert status.detail in street.machines["operator"].status.failures[f"billing_{DAYS[0]}"]
     assert not (street.dso / "plans").exists()
     street.start("cara-site")
     street.run(8)
     assert street.statuses()[str(DAYS[0])].state == "closed"
+    assert not street.machines["operator"].status.failures
