@@ -20,6 +20,7 @@ from tests.support.billing_service import (
     horizon_of,
     readings_table,
 )
+from tests.support.community import veilgrid
 from tests.support.web_client import application, get
 from veilgrid.billing.archive import load_revisions
 from veilgrid.deploy.daily import member
@@ -56,6 +57,10 @@ class LogBook(logging.Handler):
 
 def run_week(street, net_kwh):
     """Let emil join on Friday and dora leave before Saturday, while cara's host is offline."""
+    (street.dso / "shares.csv").write_text(SHARES)
+    veilgrid("key", "rotate", street.dso)
+    for name in street.members:
+        veilgrid("join", street.home / name, street.dso / "bundles" / f"{name}.bundle")
     for number, day in enumerate(DAYS):
         if number == 1:
             street.admit("emil")
@@ -66,8 +71,6 @@ def run_week(street, net_kwh):
         for name in street.members:
             row = list(BUSES).index(name)
             street.write_readings(name, day, net_kwh[row, STARTS[number] : STARTS[number + 1]])
-    for name in ("dso", *BUSES):
-        (street.home / name / "shares.csv").write_text(SHARES)
     (street.dso / "inputs").mkdir(exist_ok=True)
     states, online = {}, ["anna-site", "ben-site", "dora-site", "emil-site"]
 

@@ -7,7 +7,9 @@ import pytest
 
 from tests.e2e.test_device_link import PROGRAM
 from tests.support.service_days import CLOCK_CHANGE, Programme, Street
+from tests.support.web_client import application, get
 from veilgrid.billing.archive import load_period
+from veilgrid.web.processes import ProcessWatch
 
 pytestmark = [
     pytest.mark.slow,
@@ -47,5 +49,12 @@ def test_a_street_plans_controls_and_bills_without_an_administrator(tmp_path: Pa
     closed = load_period(tmp_path / "third" / "plans" / "bills" / str(CLOCK_CHANGE))
     assert (closed.bill.revision, closed.bill.terms.horizon.interval_count) == (1, 23)
     assert len(list(closed.folder.glob("statements/*.html"))) == 1
+    for host, page, bills in (("dso", "operator", "periods"), ("third", "member", "statements")):
+        app = application(tmp_path / host, watch=ProcessWatch(tmp_path / host))
+        api, html = get(app, *(f"{prefix}/{page}?day={CLOCK_CHANGE}" for prefix in ("/api", "")))
+        view = api.json()
+        assert (html.status_code, view["problems"]) == (200, [])
+        assert len(view[bills]) >= 2
+        assert view["ac_check"]["passed"] if host == "dso" else view["plan"]["grid"]["power_kw"]
     assert street.expiry_count() >= 2
     assert metered == pytest.approx(street.backtest_costs()[0], rel=0.02)

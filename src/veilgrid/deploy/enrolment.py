@@ -41,7 +41,7 @@ _ARCHIVE_ERRORS: Final = (
     *(zipfile.BadZipFile, zlib.error, lzma.LZMAError),
 )
 """The exceptions that `zipfile` raises for a damaged archive."""
-_SHARED_FILES: Final = (DEPLOYMENT, POLICY, REGISTER, QUESTION)
+_SHARED_FILES: Final = (DEPLOYMENT, POLICY, REGISTER, QUESTION, "shares.csv")
 _NAME: Final = r"[A-Za-z0-9][A-Za-z0-9._-]{0,63}"
 _ALLOWED_PATHS: Final = re.compile(
     rf"{'|'.join(_SHARED_FILES)}|nodes/{_NAME}\.toml|keys/{_NAME}(\.ca)?\.pem"

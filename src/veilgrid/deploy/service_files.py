@@ -134,7 +134,7 @@ def _mounts(folder: Path, settings: Settings) -> list[str]:
         *((mqtt.password_file, mqtt.authority) if mqtt else ()),
     ]
     readable += [posixpath.normpath(posixpath.join("nodes", path)) for path in configured if path]
-    readable += [f"sites/{node}", f"sites/{node}.offered"]
+    readable += [f"sites/{node}", f"sites/{node}.offered", "shares.csv"]
     readable += [] if deployment.register else [deployment.scenario]
     if settings.me.role == "operator" and deployment.bulletin_port:
         writable += [DEPLOYMENT, REQUESTS]
