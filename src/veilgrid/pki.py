@@ -1,4 +1,4 @@
-"""Who is who: certificates that carry a NodeId and a role, and the authority that signs them.
+"""TLS certificates that name a process and its role, and the authority that signs them.
 
 A deployment has one certificate authority. Every process holds an ECDSA P-256 key and a
 certificate whose only subject alternative name is ``veilgrid://<role>/<node>`` [runtime 3]. A
@@ -38,12 +38,12 @@ _PAIR_RETRY_S: Final = 0.05
 
 @dataclass(frozen=True, slots=True)
 class Identity:
-    """What a verified certificate says about its holder.
+    """The holder of a verified certificate.
 
     Attributes
     ----------
-    verify_key : 32 octets, or empty
-        ed25519 key under which the holder signs.
+    verify_key : 32 bytes, or empty
+        The holder's public Ed25519 key.
     """
 
     node: NodeId
@@ -53,10 +53,10 @@ class Identity:
 
 @dataclass(frozen=True, slots=True)
 class Credentials:
-    """Where a process finds its certificate, its key and the authorities that it trusts.
+    """The paths of a process's certificate, its key and the CA certificates that it trusts.
 
     ``authority`` may hold several certificates, so that an authority can be replaced while both
-    are trusted. ``password`` opens an encrypted key file.
+    are trusted. ``password`` decrypts an encrypted key file.
     """
 
     certificate: Path
@@ -65,16 +65,16 @@ class Credentials:
     password: Secret[bytes] | None = None
 
     def server_context(self) -> ssl.SSLContext:
-        """Return TLS settings for accepting: version 1.3 only, peers must prove who they are."""
+        """Return a server's TLS 1.3 context, which requires client certificates."""
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
         context.num_tickets = 0  # Every connection proves its identity afresh.
-        return self._filled(context)
+        return self._require_peer(context)
 
     def client_context(self) -> ssl.SSLContext:
-        """Return TLS settings for dialling: version 1.3 only; the name is checked by NodeId."""
+        """Return a client's TLS 1.3 context; the caller checks the peer's node name."""
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
         context.check_hostname = False
-        return self._filled(context)
+        return self._require_peer(context)
 
     def public_key(self) -> bytes:
         """Return the TLS public key that belongs to the key file; see :func:`public_key_of`."""
@@ -90,13 +90,13 @@ class Credentials:
         )
 
     def open_context(self) -> ssl.SSLContext:
-        """Return TLS settings for accepting callers without a certificate."""
+        """Return a server's TLS 1.3 context for clients without a certificate."""
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
         context.minimum_version = ssl.TLSVersion.TLSv1_3
         self.load_into(context)
         return context
 
-    def _filled(self, context: ssl.SSLContext) -> ssl.SSLContext:
+    def _require_peer(self, context: ssl.SSLContext) -> ssl.SSLContext:
         context.minimum_version = ssl.TLSVersion.TLSv1_3
         context.verify_mode = ssl.CERT_REQUIRED
         context.verify_flags |= ssl.VerifyFlags.VERIFY_X509_STRICT
@@ -104,12 +104,12 @@ class Credentials:
         return context
 
     def load_into(self, context: ssl.SSLContext) -> None:
-        """Let new connections use what the files now hold.
+        """Load the current files into a context, for all new connections.
 
         Raises
         ------
         SetupError
-            A file is missing, or they do not fit together.
+            A file is missing, or the key does not match the certificate.
         """
         password = self.password.reveal_to("key file") if self.password else b""
         try:
@@ -160,7 +160,7 @@ def trusting(authority: str | None) -> ssl.SSLContext:
 
 
 def identity_of(certificate: Mapping[str, Any] | None) -> Identity:
-    """Return who a peer is from :meth:`ssl.SSLSocket.getpeercert`.
+    """Return a peer's identity from the result of :meth:`ssl.SSLSocket.getpeercert`.
 
     Raises
     ------
@@ -226,7 +226,7 @@ class Authority:
         builder = builder.add_extension(_key_usage(signs_certificates=True), True)
         identifier = x509.SubjectKeyIdentifier.from_public_key(key.public_key())
         builder = builder.add_extension(identifier, False)
-        return cls(key, _signed(builder, key))
+        return cls(key, _sign(builder, key))
 
     @classmethod
     def load(cls, folder: Path) -> Authority:
@@ -247,7 +247,7 @@ class Authority:
     def save(self, folder: Path) -> None:
         """Write ``ca.pem`` and ``ca.key`` to ``folder``; the key is readable by its owner only."""
         folder.mkdir(parents=True, exist_ok=True, mode=0o700)
-        write_private(folder / "ca.key", _key_octets(self._key.reveal_to("key file"), None))
+        write_private(folder / "ca.key", _encode_key(self._key.reveal_to("key file"), None))
         (folder / "ca.pem").write_bytes(self.certificate_pem)
 
     @property
@@ -268,9 +268,9 @@ class Authority:
         password: Secret[bytes] | None = None,
         trusted: bytes = b"",
     ) -> Credentials:
-        """Make a key and a certificate for ``node`` and write them to ``folder``.
+        """Generate a key and a certificate for ``node`` and write them to ``folder``.
 
-        Issuing again replaces the files in one step each; a running process takes them up with
+        Issuing again replaces each file atomically; a running process reloads them with
         :meth:`veilgrid.runtime.transport.Endpoint.rotate`.
 
         Parameters
@@ -278,11 +278,11 @@ class Authority:
         folder
             Receives ``NODE.pem``, ``NODE.key`` and ``NODE.ca.pem``.
         node, role
-            What the certificate says.
-        verify_key : 32 octets, or empty
+            The identity in the certificate.
+        verify_key : 32 bytes, or empty
             Public ed25519 key to vouch for.
         valid_days
-            From now; peers whose clocks are up to a day behind accept it, too.
+            The lifetime. It is backdated by a day, for peers whose clocks are behind.
         password
             Encrypts the key file at rest.
         trusted : PEM
@@ -291,15 +291,15 @@ class Authority:
         from cryptography.hazmat.primitives.asymmetric import ec
 
         key = ec.generate_private_key(ec.SECP256R1())
-        certificate = self._certified(key.public_key(), node, role, verify_key, valid_days)
+        certificate = self._certify(key.public_key(), node, role, verify_key, valid_days)
         folder.mkdir(parents=True, exist_ok=True, mode=0o700)
-        made = Credentials(
+        credentials = Credentials(
             folder / f"{node}.pem", folder / f"{node}.key", folder / f"{node}.ca.pem", password
         )
-        write_private(made.key, _key_octets(key, password))
-        write_public(made.certificate, certificate)
-        write_public(made.authority, trusted or self.certificate_pem)
-        return made
+        write_private(credentials.key, _encode_key(key, password))
+        write_public(credentials.certificate, certificate)
+        write_public(credentials.authority, trusted or self.certificate_pem)
+        return credentials
 
     def sign(
         self,
@@ -315,20 +315,20 @@ class Authority:
         Raises
         ------
         SetupError
-            The request is none, its signature does not hold, or its key is of another kind.
+            The request is malformed, its signature is invalid, or its key is not an ECDSA key.
         """
         from cryptography import x509
         from cryptography.hazmat.primitives.asymmetric import ec
 
         try:
-            asked = x509.load_pem_x509_csr(request)
-            key = asked.public_key()
-            is_sound = asked.is_signature_valid
+            csr = x509.load_pem_x509_csr(request)
+            key = csr.public_key()
+            is_valid = csr.is_signature_valid
         except ValueError:
-            is_sound = False
-        if not is_sound or not isinstance(key, ec.EllipticCurvePublicKey):
-            raise SetupError(f"the signing request of {node} does not hold; have it made anew")
-        return self._certified(key, node, role, verify_key, valid_days)
+            is_valid = False
+        if not is_valid or not isinstance(key, ec.EllipticCurvePublicKey):
+            raise SetupError(f"the signing request of {node} is invalid; have it made again")
+        return self._certify(key, node, role, verify_key, valid_days)
 
     def renew(
         self, certificate: bytes, node: str, role: str, *, verify_key: bytes, valid_days: float
@@ -337,9 +337,9 @@ class Authority:
         from cryptography import x509
 
         key = x509.load_pem_x509_certificate(certificate).public_key()
-        return self._certified(key, node, role, verify_key, valid_days)
+        return self._certify(key, node, role, verify_key, valid_days)
 
-    def _certified(
+    def _certify(
         self, public_key: Any, node: str, role: str, verify_key: bytes, valid_days: float
     ) -> bytes:
         """Return the certificate of a process in PEM."""
@@ -365,13 +365,13 @@ class Authority:
             ),
         ):
             builder = builder.add_extension(extension, is_critical)
-        return _signed(builder, authority_key).public_bytes(serialization.Encoding.PEM)
+        return _sign(builder, authority_key).public_bytes(serialization.Encoding.PEM)
 
 
 def request_for(folder: Path, node: str) -> bytes:
-    """Make a TLS key for ``node`` in ``folder`` and return the request to sign it, in PEM.
+    """Generate a TLS key for ``node`` in ``folder`` and return the request to sign it, in PEM.
 
-    The key stays where it was made; the authority gets the request alone.
+    The key never leaves the folder; the authority gets only the request.
     """
     from cryptography import x509
     from cryptography.hazmat.primitives import hashes, serialization
@@ -380,7 +380,7 @@ def request_for(folder: Path, node: str) -> bytes:
     check_name("node", node)
     key = ec.generate_private_key(ec.SECP256R1())
     request = x509.CertificateSigningRequestBuilder().subject_name(_subject(node))
-    write_private(folder / f"{node}.key", _key_octets(key, None))
+    write_private(folder / f"{node}.key", _encode_key(key, None))
     return request.sign(key, hashes.SHA256()).public_bytes(serialization.Encoding.PEM)
 
 
@@ -390,8 +390,8 @@ def is_pair(certificate: bytes, key: Path) -> bool:
     from cryptography.hazmat.primitives import serialization
 
     try:
-        own = serialization.load_pem_private_key(key.read_bytes(), None).public_key()
-        return x509.load_pem_x509_certificate(certificate).public_key() == own
+        public_key = serialization.load_pem_private_key(key.read_bytes(), None).public_key()
+        return x509.load_pem_x509_certificate(certificate).public_key() == public_key
     except (OSError, ValueError, TypeError):
         return False
 
@@ -427,14 +427,14 @@ def write_mounted(path: Path, content: bytes) -> None:
         path.write_bytes(content)
 
 
-def write_private(path: Path, octets: bytes) -> None:
+def write_private(path: Path, content: bytes) -> None:
     """Replace ``path`` by a file that only its owner can read."""
-    write_file(path, octets, mode=PRIVATE_FILE)
+    write_file(path, content, mode=PRIVATE_FILE)
 
 
-def write_public(path: Path, octets: bytes) -> None:
-    """Replace ``path`` in one step by a file that anybody can read."""
-    write_file(path, octets, mode=0o644)
+def write_public(path: Path, content: bytes) -> None:
+    """Replace ``path`` atomically by a file that anybody can read."""
+    write_file(path, content, mode=0o644)
 
 
 def _subject(name: str) -> x509.Name:
@@ -485,13 +485,13 @@ def _both_usages() -> list[x509.ObjectIdentifier]:
     return [ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH]
 
 
-def _signed(builder: x509.CertificateBuilder, key: EllipticCurvePrivateKey) -> x509.Certificate:
+def _sign(builder: x509.CertificateBuilder, key: EllipticCurvePrivateKey) -> x509.Certificate:
     from cryptography.hazmat.primitives import hashes
 
     return builder.sign(key, hashes.SHA256())
 
 
-def _key_octets(key: EllipticCurvePrivateKey, password: Secret[bytes] | None) -> bytes:
+def _encode_key(key: EllipticCurvePrivateKey, password: Secret[bytes] | None) -> bytes:
     from cryptography.hazmat.primitives import serialization
 
     encryption: serialization.KeySerializationEncryption = serialization.NoEncryption()

@@ -33,9 +33,9 @@ LONG, NEXT = Turn(0.0, "2026-10-25"), Turn(1.0, "2026-10-26")
 
 @pytest.fixture
 def community(tmp_path: Path) -> Iterator[Community]:
-    made = Community(tmp_path)
-    with serving(made.settings("operator"), made.service.respond):
-        yield made
+    founded = Community(tmp_path)
+    with serving(founded.settings("operator"), founded.service.respond):
+        yield founded
 
 
 def publish(community: Community, start: str, prices: list[float]) -> None:
@@ -155,7 +155,9 @@ def test_without_the_operator_the_last_bulletin_is_used_with_a_warning(
 def test_strangers_are_rejected_and_the_operator_cannot_replace_a_party(
     community: Community,
 ) -> None:
-    keys = {one.node: one.verify_key for one in community.settings("operator").deployment.process}
+    keys = {
+        entry.node: entry.verify_key for entry in community.settings("operator").deployment.process
+    }
     forged = sign_message(Request(kind="leave"), "anna-site", fresh_signer())
     _, response = verify_message(community.service.respond(forged), Response, keys)
     assert "signature" in response.error

@@ -5,7 +5,7 @@ from pathlib import Path
 import numpy as np
 import pytest
 
-from tests.deploy.test_joining import told as veilgrid
+from tests.support.community import veilgrid
 from veilgrid.deploy.daily.calendar import horizon_on, scenario_on
 from veilgrid.deploy.day_files import at_gate_closure, tariff_warnings
 from veilgrid.deploy.gate_closure import Turn

@@ -16,8 +16,8 @@ from veilgrid.deploy.daily.bulletin import Request
 from veilgrid.deploy.daily.transport import call_with_invitation, serving
 from veilgrid.deploy.enrolment import make_request
 from veilgrid.deploy.gate_closure import Turn
-from veilgrid.deploy.invitations import decode_invitation, encode_invitation
-from veilgrid.deploy.membership import invite_members
+from veilgrid.deploy.members.invitations import decode_invitation, encode_invitation
+from veilgrid.deploy.members.membership import invite_members
 from veilgrid.deploy.preflight import check_files
 from veilgrid.errors import InputError, Unreachable
 from veilgrid.runtime.audit_log import fresh_signer

@@ -10,9 +10,8 @@ from dataclasses import replace
 from pathlib import Path
 
 import pytest
-from click.testing import CliRunner
 
-from veilgrid.cli import cli
+from tests.support.community import veilgrid
 from veilgrid.deploy.enrolment import install_bundle
 from veilgrid.deploy.node.sealed_inputs import known_of
 from veilgrid.deploy.preflight import check_files
@@ -21,30 +20,25 @@ from veilgrid.errors import InputError, SetupError
 from veilgrid.scenario.folders import open_scenario, save_scenario
 
 
-def told(*arguments: object) -> str:
-    done = CliRunner().invoke(cli, [str(one) for one in arguments], standalone_mode=False)
-    if done.exception is not None:
-        raise done.exception
-    return done.output
-
-
 @pytest.fixture(scope="module")
 def hosts(tmp_path_factory: pytest.TempPathFactory) -> dict[str, Path]:
     """A grid operator sets six-bus up with a community and a third party."""
     home = tmp_path_factory.mktemp("hosts")
     coop, third, dso = (home / name for name in ("coop", "third", "dso"))
-    asked = ("--role", "party", "--bus", "farm", "--bus", "village")
-    told("join", coop, *asked, "--host", "10.0.0.2")
-    told("join", third, "--role", "party", "--host", "10.0.0.3")
+    options = ("--role", "party", "--bus", "farm", "--bus", "village")
+    veilgrid("join", coop, *options, "--host", "10.0.0.2")
+    veilgrid("join", third, "--role", "party", "--host", "10.0.0.3")
     requests = ("--request", coop / "coop.request", "--request", third / "third.request")
-    told("init", dso, "--scenario", "six-bus", *requests, "--host", "10.0.0.1", "--closes", "12:00")
-    for one in (coop, third):
-        told("join", one, dso / "bundles" / f"{one.name}.bundle")
+    veilgrid(
+        "init", dso, "--scenario", "six-bus", *requests, "--host", "10.0.0.1", "--closes", "12:00"
+    )
+    for host in (coop, third):
+        veilgrid("join", host, dso / "bundles" / f"{host.name}.bundle")
     return {"coop": coop, "third": third, "dso": dso}
 
 
 def test_nobody_ever_has_the_private_keys_of_another(hosts: dict[str, Path]) -> None:
-    """Whoever sets a deployment up could sign as everybody otherwise."""
+    """Otherwise, whoever sets a deployment up could sign as everybody."""
     secret = {
         name: {path.name for path in (home / "keys").iterdir() if path.suffix != ".pem"}
         for name, home in hosts.items()
@@ -60,7 +54,7 @@ def test_nobody_ever_has_the_private_keys_of_another(hosts: dict[str, Path]) -> 
 
 
 def test_every_host_is_ready_from_one_file(hosts: dict[str, Path]) -> None:
-    """What a process lacks is found before anybody waits; here nothing is."""
+    """A process checks its files before it waits for anybody; here none is missing."""
     deployment = read_deployment(hosts["dso"] / "deployment.toml")
     assert (deployment.closes, deployment.attested) == ("12:00", False)
     nodes = {
@@ -68,10 +62,12 @@ def test_every_host_is_ready_from_one_file(hosts: dict[str, Path]) -> None:
         "third": ("third-party",),
         "dso": ("operator", "party-1", "site-1"),
     }
-    assert {one.node for one in deployment.process} == {n for own in nodes.values() for n in own}
+    assert {entry.node for entry in deployment.process} == {
+        node for local in nodes.values() for node in local
+    }
     now_s = time.time()
-    for host, own in nodes.items():
-        for node in own:
+    for host, local in nodes.items():
+        for node in local:
             settings = read_settings(hosts[host] / "nodes" / f"{node}.toml")
             assert check_files(settings, now_s) == []
             assert known_of(settings).day == "six-bus"
@@ -79,12 +75,14 @@ def test_every_host_is_ready_from_one_file(hosts: dict[str, Path]) -> None:
     assert sites == ("farm", "village")
 
 
-def test_what_is_missing_or_foreign_is_said_at_once(hosts: dict[str, Path], tmp_path: Path) -> None:
+def test_missing_and_foreign_files_are_reported_at_once(
+    hosts: dict[str, Path], tmp_path: Path
+) -> None:
     with pytest.raises(SetupError, match="the keys of third-party were not made here"):
-        told("join", hosts["coop"], hosts["dso"] / "bundles" / "third.bundle")
+        veilgrid("join", hosts["coop"], hosts["dso"] / "bundles" / "third.bundle")
     path = hosts["third"] / "nodes" / "third-party.toml"
     key, register = hosts["third"] / "keys" / "third-party.key", hosts["third"] / "register.day"
-    held = key.read_bytes(), register.read_bytes()
+    originals = key.read_bytes(), register.read_bytes()
     key.unlink()
     register.write_bytes(b"yesterday's")
     with pytest.raises(SetupError) as caught:
@@ -92,37 +90,37 @@ def test_what_is_missing_or_foreign_is_said_at_once(hosts: dict[str, Path], tmp_
     assert "third-party.key is missing" in str(caught.value)
     assert "is not the register" in str(caught.value)
     with pytest.raises(SetupError, match="third-party cannot start"):
-        told("up", hosts["third"])
-    key.write_bytes(held[0])
+        veilgrid("up", hosts["third"])
+    key.write_bytes(originals[0])
     key.chmod(0o600)
-    register.write_bytes(held[1])
+    register.write_bytes(originals[1])
     changed = json.loads((hosts["third"] / "third.request").read_text())
     changed["processes"][0]["entry"]["verify_key"] = "00" * 32
     (tmp_path / "third.request").write_text(json.dumps(changed))
     with pytest.raises(InputError, match="does not prove that it has its keys"):
-        told("init", tmp_path / "x", "--request", tmp_path / "third.request")
+        veilgrid("init", tmp_path / "x", "--request", tmp_path / "third.request")
 
 
-def test_two_organisations_at_one_address_are_told_so_before_anything_is_written(
+def test_two_organisations_at_one_address_are_rejected_before_anything_is_written(
     tmp_path: Path,
 ) -> None:
-    """Else it comes out on the day, when one of them cannot listen."""
+    """Otherwise it would show only on the day, when one of them cannot listen."""
     requests = list[object]()
     for name in ("coop", "third"):
-        told("join", tmp_path / name, "--role", "party", "--host", "10.0.0.2")
+        veilgrid("join", tmp_path / name, "--role", "party", "--host", "10.0.0.2")
         requests += ["--request", tmp_path / name / f"{name}.request"]
     with pytest.raises(InputError, match=r"2 processes listen at 10\.0\.0\.2:\d+.*--base-port"):
-        told("init", tmp_path / "dso", "--scenario", "six-bus", *requests)
+        veilgrid("init", tmp_path / "dso", "--scenario", "six-bus", *requests)
     assert not (tmp_path / "dso").exists()
 
 
 def test_certificates_are_renewed_without_the_keys(hosts: dict[str, Path]) -> None:
-    """The organisation takes the new one in; its key stays where it was made."""
+    """The organisation installs the new certificate; its key stays where it was made."""
     dso, coop = hosts["dso"], hosts["coop"]
     before = (coop / "keys" / "coop-party.pem").read_bytes()
-    told("key", "rotate", dso, "coop-party")
+    veilgrid("key", "rotate", dso, "coop-party")
     assert not (dso / "keys" / "coop-party.key").exists()
-    told("join", coop, dso / "bundles" / "coop.bundle")
+    veilgrid("join", coop, dso / "bundles" / "coop.bundle")
     assert (coop / "keys" / "coop-party.pem").read_bytes() != before
     settings = read_settings(coop / "nodes" / "coop-party.toml")
     check_files(settings, time.time())
@@ -136,20 +134,20 @@ def test_services_are_written_for_the_processes_of_the_host(hosts: dict[str, Pat
     assert compose.count('"--health"]') == 2
 
 
-def test_a_damaged_bundle_is_said_to_be_none(hosts: dict[str, Path], tmp_path: Path) -> None:
-    """A file that lost something on its way ended in a traceback."""
+def test_a_damaged_bundle_is_rejected(hosts: dict[str, Path], tmp_path: Path) -> None:
+    """A file that was damaged in transit gives an error message and no traceback."""
     home, bundle = tmp_path / "coop", tmp_path / "coop.bundle"
     shutil.copytree(hosts["coop"], home)
-    whole, draw = (hosts["dso"] / "bundles" / "coop.bundle").read_bytes(), random.Random(1)
-    refused = 0
+    intact, generator = (hosts["dso"] / "bundles" / "coop.bundle").read_bytes(), random.Random(1)
+    rejected = 0
     for _ in range(300):
-        at = draw.randrange(len(whole))
-        bundle.write_bytes(whole[:at] + draw.randbytes(4) + whole[at + 4 :])
+        at = generator.randrange(len(intact))
+        bundle.write_bytes(intact[:at] + generator.randbytes(4) + intact[at + 4 :])
         try:
-            install_bundle(home, bundle)  # Of some octets, a date for example, nothing depends.
+            install_bundle(home, bundle)  # Some bytes, such as dates, do not matter.
         except SetupError:
-            refused += 1
-    assert refused > 200
+            rejected += 1
+    assert rejected > 200
 
 
 def test_no_bundle_changes_a_members_data(hosts: dict[str, Path], tmp_path: Path) -> None:
@@ -164,8 +162,8 @@ def test_no_bundle_changes_a_members_data(hosts: dict[str, Path], tmp_path: Path
     typical = open_scenario("six-bus")
     dearer = save_scenario(replace(typical, buy=typical.buy + 7.0), tmp_path / "dearer")
     for command in (("key", "rotate", dso), ("init", dso, "--next-day", "--scenario", dearer)):
-        told(*command)
-        output = told("join", coop, dso / "bundles" / "coop.bundle")
+        veilgrid(*command)
+        output = veilgrid("join", coop, dso / "bundles" / "coop.bundle")
         assert {path: path.read_bytes() for path in (*own.rglob("*.*"), config)} == before
     assert "was not changed" in output
     register = known_of(read_settings(config)).public.register

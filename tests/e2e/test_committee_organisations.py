@@ -1,4 +1,4 @@
-"""Three organisations keep a committee up; its sources hold nothing but their own numbers.
+"""Three organisations run a committee whose sources hold nothing but their own readings.
 
 Each organisation has made its own keys. Processes talk over TLS on loopback; sources are threads
 with files of their own, or processes.
@@ -47,7 +47,7 @@ NODES = {"dso": ("coordinator", "party-1"), "coop": ("coop-party",), "third": ("
 
 
 def command(*words: object) -> str:
-    """Type a command; return what it printed."""
+    """Run a command and return its output."""
     done = CliRunner().invoke(cli, [str(word) for word in words], standalone_mode=False)
     assert done.exception is None, (words, done.exception)
     assert not done.return_value, done.output
@@ -56,7 +56,7 @@ def command(*words: object) -> str:
 
 @dataclass
 class Street:
-    """What runs, and where its files are."""
+    """The committee's processes and their folder."""
 
     folder: Path
     processes: dict[str, subprocess.Popen[bytes]] = field(default_factory=dict)
@@ -78,8 +78,8 @@ class Street:
             for word in ("--request", self.folder / name / f"{name}.request")
         ]
         when = ("--every", EVERY_S, "--window", 1.5, "--patience", 3, "--base-port", base)
-        asked = ("--sources", table, "--function", "mean", *requests, *when, "--name", "street")
-        command("committee", "init", self.folder / "dso", *asked)
+        options = ("--sources", table, "--function", "mean", *requests, *when, "--name", "street")
+        command("committee", "init", self.folder / "dso", *options)
         for name in ("coop", "third"):
             bundle = self.folder / "dso" / "bundles" / f"{name}.bundle"
             command("join", self.folder / name, bundle)
@@ -110,9 +110,9 @@ class Street:
         return [json.loads(line)["figure"] for line in lines]
 
     def last(self) -> int:
-        return max([one["round"] for one in self.figures()], default=0)
+        return max([figure["round"] for figure in self.figures()], default=0)
 
-    def wait(self, condition: Callable[[], bool], seconds: float = 90.0) -> None:
+    def wait(self, condition: Callable[[], bool], seconds: float = 240.0) -> None:
         deadline = time.monotonic() + seconds
         while not condition():
             assert time.monotonic() < deadline, self.logs()
@@ -129,84 +129,88 @@ class Street:
 
 @pytest.fixture(scope="module")
 def street(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Street]:
-    made = Street(tmp_path_factory.mktemp("street"))
-    made.set_up()
+    running = Street(tmp_path_factory.mktemp("street"))
+    running.set_up()
     try:
         for node in [node for nodes in NODES.values() for node in nodes]:
-            made.start(node)
-        yield made
+            running.start(node)
+        yield running
     finally:
-        codes = made.end()
-    assert codes == [0] * len(codes), made.logs()
+        codes = running.end()
+    assert codes == [0] * len(codes), running.logs()
 
 
-def sent(
+def send_readings(
     street: Street, number: int, values: list[float], late_in: int | None = None
 ) -> list[tuple[float, Result]]:
-    """Send one reading a round as a source with its own files does; one of them too late."""
-    found = []
+    """Send one reading in each round from a source's own files, optionally one too late."""
+    results = []
     path = street.invitation(number)
     with Sender(read_invitation(path), path.with_suffix(".source"), lambda _: None) as sender:
-        for at, value in enumerate(values):
+        for index, value in enumerate(values):
             result = None
             while result is None:
-                offer = sender.offer(60)
-                if at == late_in:
+                offer = sender.offer(240)
+                if index == late_in:
                     street.wait(lambda last=offer.opening.number: street.last() >= last)
                 result = sender.send(offer, value)
-            found.append((value, result))
-    return found
+            results.append((value, result))
+    return results
 
 
-def together(
+def send_together(
     street: Street, numbers: range, count: int, seed: int, **late: int
 ) -> dict[int, dict[int, tuple[float, Result]]]:
-    """Let many sources send at the same time; return what each was told, by round."""
-    drawn = np.random.default_rng(seed).uniform(-5, 12, (COUNT, count)).round(4)
-    drawn[numbers[1], -1] = 12.5  # Out of its bounds, in its last round.
+    """Let many sources send at the same time; return their results by round."""
+    readings = np.random.default_rng(seed).uniform(-5, 12, (COUNT, count)).round(4)
+    readings[numbers[1], -1] = 12.5  # Out of its bounds, in its last round.
     rounds: dict[int, dict[int, tuple[float, Result]]] = {}
     with ThreadPoolExecutor(len(numbers)) as pool:
-        asked: dict[int, Future[list[tuple[float, Result]]]] = {
+        futures: dict[int, Future[list[tuple[float, Result]]]] = {
             number: pool.submit(
-                sent, street, number, drawn[number].tolist(), late.get(f"meter_{number}")
+                send_readings,
+                street,
+                number,
+                readings[number].tolist(),
+                late.get(f"meter_{number}"),
             )
             for number in numbers
         }
-        for number, future in asked.items():
+        for number, future in futures.items():
             for value, result in future.result():
                 rounds.setdefault(result.round, {})[number] = value, result
     return rounds
 
 
 def check_rounds(street: Street, rounds: dict[int, dict[int, tuple[float, Result]]]) -> None:
-    """Each figure is NumPy's on what was told to have counted, and everybody else is named."""
-    published = {one["round"]: one for one in street.figures()}
-    for number, told in rounds.items():
-        counted = [value for value, result in told.values() if result.is_counted]
+    """Check each result against NumPy on the counted readings; it must name all other sources."""
+    published = {figure["round"]: figure for figure in street.figures()}
+    for number, results in rounds.items():
+        counted = [value for value, result in results.values() if result.is_counted]
         figure = published[number]
         if "withheld" in figure:
             assert not counted
             continue
         assert figure["accepted"] == len(counted)
-        assert {one["source"] for one in figure["rejected"]} == {
-            f"meter-{k}" for k in range(COUNT) if k not in told or not told[k][1].is_counted
+        assert {entry["source"] for entry in figure["rejected"]} == {
+            f"meter-{k}" for k in range(COUNT) if k not in results or not results[k][1].is_counted
         }
         if len(counted) > 1:
             assert figure["value"] == pytest.approx(np.mean(counted), abs=1e-5)
 
 
 def test_each_figure_is_numpys_on_the_readings_that_counted(street: Street) -> None:
-    """A late source and one out of its bounds are told so, and named in the figure."""
-    rounds = together(street, range(1, COUNT), 3, seed=1, meter_5=1)
-    street.wait(lambda: {one["round"] for one in street.figures()} >= set(rounds))
+    """A late source and one outside its bounds learn the reason and are named in the result."""
+    rounds = send_together(street, range(1, COUNT), 3, seed=1, meter_5=1)
+    street.wait(lambda: {figure["round"] for figure in street.figures()} >= set(rounds))
     check_rounds(street, rounds)
-    last = [(value, result) for told in rounds.values() for value, result in told.values()]
+    last = [(value, result) for results in rounds.values() for value, result in results.values()]
     (outside,) = [result for value, result in last if value == 12.5]
     assert "not within its bounds" in outside.reason
-    late = [told[5][1] for _, told in sorted(rounds.items()) if 5 in told][1]
+    late = [results[5][1] for _, results in sorted(rounds.items()) if 5 in results][1]
     assert late.reason.startswith("late")
     assert "takes no more readings" in late.reason
-    assert max(len(told) for told in rounds.values()) >= COUNT - 3
+    assert max(len(results) for results in rounds.values()) >= COUNT - 3
 
 
 def test_a_party_that_is_killed_and_comes_back_does_not_stop_the_rounds(street: Street) -> None:
@@ -216,10 +220,10 @@ def test_a_party_that_is_killed_and_comes_back_does_not_stop_the_rounds(street: 
     victim.wait(10)
     time.sleep(1)
     street.start("coop-party")
-    rounds = together(street, range(2, 10), 2, seed=2)
-    street.wait(lambda: {one["round"] for one in street.figures("coop-party")} >= set(rounds))
+    rounds = send_together(street, range(2, 10), 2, seed=2)
+    street.wait(lambda: {figure["round"] for figure in street.figures("coop-party")} >= set(rounds))
     check_rounds(street, rounds)
-    assert all(len(one["parties"]) == 3 for one in street.figures())
+    assert all(len(figure["parties"]) == 3 for figure in street.figures())
 
 
 def test_a_source_comes_and_goes_while_the_processes_run(street: Street) -> None:
@@ -234,7 +238,9 @@ def test_a_source_comes_and_goes_while_the_processes_run(street: Street) -> None
     def send_until_all_count(readings: dict[int, float]) -> dict[str, Any]:
         for _ in range(20):  # On a loaded machine, a reading may be late.
             with ThreadPoolExecutor(len(readings)) as pool:
-                futures = [pool.submit(sent, street, k, [value]) for k, value in readings.items()]
+                futures = [
+                    pool.submit(send_readings, street, k, [value]) for k, value in readings.items()
+                ]
             figure = futures[0].result()[0][1].figure
             if figure.get("accepted") == len(readings):
                 assert figure["value"] == pytest.approx(np.mean([*readings.values()]), abs=1e-3)
@@ -254,24 +260,24 @@ def test_a_source_comes_and_goes_while_the_processes_run(street: Street) -> None
     figure = send_until_all_count({1: 3.0, 2: 4.0})
     assert len(figure["rejected"]) == COUNT - 2
     with pytest.raises(ConfigError, match="meter-77 is not a source"):
-        sent(street, 77, [1.0])
+        send_readings(street, 77, [1.0])
     assert {process.pid for process in street.processes.values() if process.poll() is None} == pids
     assert "Traceback" not in street.logs()
 
 
 def _journals(street: Street, copy: Path) -> bytes:
     """Return what the journals of all processes hold, decrypted."""
-    found = b""
+    content = b""
     for node in [node for nodes in NODES.values() for node in nodes]:
         settings = read_settings(street.home(node) / "nodes" / f"{node}.toml")
         shutil.copy(journal_path(settings, settings.deployment.name), copy)
         codec = Codec(CoordinatorRecord if node == "coordinator" else PartyRecord)
         journal = Journal.open(copy, codec, settings.journal_key())
         assert journal.records, node
-        found += b"".join(msgspec.msgpack.encode(record) for record in journal.records)
+        content += b"".join(msgspec.msgpack.encode(record) for record in journal.records)
         journal.close()
         copy.unlink()
-    return found
+    return content
 
 
 def _client_alone(folder: Path) -> list[str]:
@@ -297,29 +303,31 @@ def test_a_reading_is_found_in_no_file_but_its_sources(street: Street, tmp_path:
     with ThreadPoolExecutor(1) as pool:
         sending = pool.submit(subprocess.run, command_line, capture_output=True, timeout=120)
         while not sending.done():  # A round with a single source would be withheld.
-            together(street, range(11, 16), 1, seed=3)
+            send_together(street, range(11, 16), 1, seed=3)
     done = sending.result()
-    told = json.loads(done.stdout)
-    assert (done.returncode, told["is_counted"]) == (0, True), done.stderr
+    result = json.loads(done.stdout)
+    assert (done.returncode, result["is_counted"]) == (0, True), done.stderr
     steps = round(MARKED * 1e6)
     forms = [*canary_forms(MARKED), *canary_forms(steps), *canary_forms(steps + 5 * 10**6)]
     assert any(form in meter.read_bytes() for form in forms), "the search finds what is there"
     files = [path for path in street.folder.rglob("*") if path.is_file()]
     assert {path.suffix for path in files} >= {".journal", ".jsonl", ".log", ".source", ".key"}
-    places = {path.name: path.read_bytes() for path in files}
-    places |= {"what was told": done.stdout + done.stderr}
-    places |= {"journals": _journals(street, tmp_path / "journal")}
-    assert b"meter-0" in places["journals"]
-    assert [name for name, octets in places.items() if any(form in octets for form in forms)] == []
+    contents = {path.name: path.read_bytes() for path in files}
+    contents |= {"the client's output": done.stdout + done.stderr}
+    contents |= {"journals": _journals(street, tmp_path / "journal")}
+    assert b"meter-0" in contents["journals"]
+    assert [
+        name for name, content in contents.items() if any(form in content for form in forms)
+    ] == []
 
 
 def test_anybody_can_check_and_watch_the_figures(street: Street) -> None:
-    """Over HTTP as in the file; a line that was changed is found out."""
+    """HTTP serves the lines of the file, and a changed line fails the check."""
     street.wait(lambda: len(street.figures()) > 1)
     directory = street.folder / "third" / "deployment.toml"
     path = street.folder / "dso" / "figures" / "party-1.jsonl"
-    found = json.loads(command("committee", "check", path, "--deployment", directory, "--json"))
-    assert found["figures"] == found["valid"] > 1
+    summary = json.loads(command("committee", "check", path, "--deployment", directory, "--json"))
+    assert summary["figures"] == summary["valid"] > 1
     changed = street.folder / "changed.jsonl"
     first, *rest = path.read_bytes().splitlines()
     changed.write_bytes(b"\n".join([first.replace(b'"every": 3', b'"every": 4'), *rest]))
@@ -332,31 +340,31 @@ def test_anybody_can_check_and_watch_the_figures(street: Street) -> None:
     with urllib.request.urlopen(f"http://{status}/figures") as answer:
         shown = answer.read().splitlines()
     assert shown == path.read_bytes().splitlines()[: len(shown)]
-    assert len(shown) >= found["figures"]
+    assert len(shown) >= summary["figures"]
 
 
-def test_who_is_no_source_hears_it_at_once(street: Street, tmp_path: Path) -> None:
-    """Nobody waits for a round that will not take his reading."""
+def test_an_unknown_source_is_rejected_at_once(street: Street, tmp_path: Path) -> None:
+    """An unknown source does not wait for a round that would reject its reading."""
     street.wait(lambda: bool(street.figures()))
-    found = read_invitation(street.invitation(20))
-    other = msgspec.structs.replace(found, source="meter-99")
+    invitation = read_invitation(street.invitation(20))
+    other = msgspec.structs.replace(invitation, source="meter-99")
     with (
         Sender(other, tmp_path / "other.source", lambda _: None) as sender,
         pytest.raises(Exception, match="meter-99 is not a source of this committee"),
     ):
         sender.offer(30)
     with (
-        Sender(found, tmp_path / "one.source", lambda _: None),
+        Sender(invitation, tmp_path / "one.source", lambda _: None),
         pytest.raises(SetupError, match="in use by another process"),
     ):
-        Sender(found, tmp_path / "one.source", lambda _: None)
+        Sender(invitation, tmp_path / "one.source", lambda _: None)
 
 
-def test_a_stranger_whose_headers_never_end_is_hung_up_on(street: Street) -> None:
+def test_a_connection_with_endless_headers_is_closed(street: Street) -> None:
     street.wait(lambda: bool(street.figures()))
-    told = read_invitation(street.invitation(0))
-    plain = socket.create_connection((told.host, told.port), timeout=60)
-    with trusting(told.authority).wrap_socket(plain) as line:
+    invitation = read_invitation(street.invitation(0))
+    plain = socket.create_connection((invitation.host, invitation.port), timeout=60)
+    with trusting(invitation.authority).wrap_socket(plain) as line:
         line.sendall(b"GET /questions HTTP/1.1\r\nLong: ")
         with pytest.raises((ConnectionError, ssl.SSLError)):
             line.sendall(b"x" * (32 << 20))

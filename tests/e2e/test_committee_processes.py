@@ -36,7 +36,7 @@ SECRETS = {"ada": 771_234_567, "bob": 772_345_678, "eve": 773_456_789}
 TIMING = Timing(patience_ns=2_000_000_000, patience_count=1)
 P2 = NodeId("party-2")
 
-Deed = Callable[[Deployment], None]
+Disturbance = Callable[[Deployment], None]
 
 
 def specs_of(n: int, degree: int) -> list[ProcessSpec]:
@@ -46,10 +46,14 @@ def specs_of(n: int, degree: int) -> list[ProcessSpec]:
     return round_specs(committee, names, inputs, NamedProgram(program_of, 2, mailbox_of), TIMING)
 
 
-def played(
-    n: int, degree: int, factory: str = "", deed: Deed = lambda _: None, folder: Path | None = None
+def run_round(
+    n: int,
+    degree: int,
+    factory: str = "",
+    disturb: Disturbance = lambda _: None,
+    folder: Path | None = None,
 ) -> tuple[SecureResult, CommitteeReport]:
-    """Run a round whose second party deviates, or to which something is done."""
+    """Run a round in which the second party deviates, or is disturbed by a function."""
     specs = [
         replace(spec, factory=f"tests.support.committee_liars:{factory}")
         if factory and spec.node == P2
@@ -58,12 +62,15 @@ def played(
     ]
     with Deployment(specs, import_paths=PATHS, folder=folder) as deployment:
         deployment.start()
-        deed(deployment)
+        disturb(deployment)
         is_in_time = deployment.wait_until(lambda: bool(deployment.outcomes(COORDINATOR)), 90)
         assert is_in_time, "the coordinator ends"
         results = deployment.stop(Outcome | CommitteeReport | str)
     report = next(
-        one for each in results for one in each.outcomes if isinstance(one, CommitteeReport)
+        outcome
+        for result in results
+        for outcome in result.outcomes
+        if isinstance(outcome, CommitteeReport)
     )
     return _result(results, 0.0, PROCESSES), report
 
@@ -75,34 +82,34 @@ def played(
 def test_four_parties_reach_a_triple_without_the_one_that_deviates(
     tmp_path: Path, factory: str, failures: list[tuple[str, list[str]]]
 ) -> None:
-    """Over TLS, as in the simulator; and no file of any process holds an input."""
-    done, report = played(4, 1, factory, folder=tmp_path / "deployment")
-    assert [(one.kind, one.culprits) for one in report.rounds] == [
+    """The outcome over TLS is that of the simulator, and no process's file holds an input."""
+    outcome, report = run_round(4, 1, factory, folder=tmp_path / "deployment")
+    assert [(attempt.kind, attempt.culprits) for attempt in report.rounds] == [
         *failures,
         ("finished", []),
     ]
     assert report.rounds[-1].members == ["party-1", "party-3", "party-4"]
-    assert done.result["sum"] == str(sum(SECRETS.values()))
-    assert done.excluded == failures[0][1]
+    assert outcome.result["sum"] == str(sum(SECRETS.values()))
+    assert outcome.excluded == failures[0][1]
     forms = [form for value in SECRETS.values() for form in canary_forms(value)]
     files = [path for path in (tmp_path / "deployment").rglob("*") if path.is_file()]
     assert {path.suffix for path in files} >= {".journal", ".stderr", ".key", ".pem"}
     for path in files:
-        octets = path.read_bytes()
-        assert not any(form in octets for form in forms), path.name
+        content = path.read_bytes()
+        assert not any(form in content for form in forms), path.name
 
 
 def test_a_killed_party_is_named_and_the_next_round_runs_without_it() -> None:
-    done, report = played(4, 1, deed=lambda deployment: deployment.kill(P2))
-    assert [(one.kind, one.culprits) for one in report.rounds] == [
+    outcome, report = run_round(4, 1, disturb=lambda deployment: deployment.kill(P2))
+    assert [(attempt.kind, attempt.culprits) for attempt in report.rounds] == [
         ("silent", ["party-2"]),
         ("finished", []),
     ]
-    assert done.result["sum"] == str(sum(SECRETS.values()))
+    assert outcome.result["sum"] == str(sum(SECRETS.values()))
 
 
 def test_a_killed_party_that_is_started_again_is_back_for_the_next_round(tmp_path: Path) -> None:
-    """Three cannot go on without it; from its journal it knows which round it may not answer."""
+    """Three parties need it back. Its journal says which round it must not enter again."""
     folder = tmp_path / "deployment"
 
     def has_entered() -> bool:
@@ -113,19 +120,19 @@ def test_a_killed_party_that_is_started_again_is_back_for_the_next_round(tmp_pat
         deployment.kill(P2)
         deployment.restart(P2)
 
-    done, report = played(3, 1, "stalling", kill_and_restart, folder)
+    outcome, report = run_round(3, 1, "stalling", kill_and_restart, folder)
     first, *others = report.rounds
     assert (first.kind, first.culprits) == ("silent", ["party-2"])
     assert others[-1].kind == "finished"
     assert others[-1].members == ["party-1", "party-2", "party-3"]
-    assert done.result["sum"] == str(sum(SECRETS.values()))
+    assert outcome.result["sum"] == str(sum(SECRETS.values()))
 
 
 def test_a_round_of_processes_gives_what_one_process_gives() -> None:
     sources = tuple(Source(name, "household", 0, 10) for name in SECRETS)
-    told = program.AggregateRound(question=AggregateSpec(function="variance"), sources=sources)
-    task = portable_program(told, Gateways(tuple(SECRETS)))
-    plan = told.plan()
+    arguments = program.AggregateRound(question=AggregateSpec(function="variance"), sources=sources)
+    task = portable_program(arguments, Gateways(tuple(SECRETS)))
+    plan = arguments.plan()
     (gateway,) = gateways_of(len(SECRETS), plan.layout.size)
     names, inputs = [gateway], {gateway: plan.encode([3.0, 4.5, 7.0]).reshape(-1)}
     apart, together = (

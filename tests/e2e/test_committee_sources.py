@@ -129,7 +129,7 @@ def set_up(folder: Path, broker: mqtt.Client) -> None:
 
 @contextlib.contextmanager
 def measuring(broker: mqtt.Client, file: Path) -> Iterator[None]:
-    """Write result meter's file, and keep another meter publishing over MQTT."""
+    """Write one meter's file, and keep another meter publishing over MQTT."""
     is_over = threading.Event()
 
     def measure() -> None:

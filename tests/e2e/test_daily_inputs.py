@@ -36,8 +36,8 @@ def test_a_day_is_planned_with_the_days_inputs_and_without_an_offline_member(
         "offline": ("--bus", "c"),
     }
     options: list[object] = ["--closes", f"{(now.hour + 12) % 24:02}:00"]
-    for name, asked in members.items():
-        veilgrid("join", tmp_path / name, *asked, "--base-port", free_ports(1))
+    for name, roles in members.items():
+        veilgrid("join", tmp_path / name, *roles, "--base-port", free_ports(1))
         options += ["--request", tmp_path / name / f"{name}.request"]
     options += ["--prices", tmp_path / "prices.json", "--base-port", free_ports(10)]
     output = veilgrid(

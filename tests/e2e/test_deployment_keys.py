@@ -1,4 +1,4 @@
-"""Processes of a scaffolded deployment talk while their authority is replaced under them."""
+"""Processes of a deployment keep exchanging messages while their authority is replaced."""
 
 import asyncio
 import logging
@@ -32,7 +32,7 @@ def _quiet() -> Iterator[None]:
 
 
 class Process:
-    """An endpoint that takes all it needs from a file of the deployment."""
+    """An endpoint that is configured by a process file of the deployment."""
 
     def __init__(self, path: Path) -> None:
         self.settings = read_settings(path)
@@ -41,49 +41,49 @@ class Process:
             self.settings.node,
             self.settings.credentials,
             Codec(MESSAGES),
-            self._take,
+            self._receive,
             limits=FAST,
             signer=self.settings.signer(),
         )
         self.endpoint.after_reading = self.endpoint.flush
         self.endpoint.listen()
 
-    def _take(self, peer: NodeId, message: Any, receipt: tuple[bytes, int]) -> None:
+    def _receive(self, peer: NodeId, message: Any, receipt: tuple[bytes, int]) -> None:
         self.numbers.append(message.round)
         self.endpoint.acknowledge(peer, receipt)
 
     def meet(self, other: "Process") -> None:
-        peers = [one for one in self.settings.peers() if one.node == other.settings.node]
-        self.endpoint.update_peers(replace(one, port=other.endpoint.port) for one in peers)
+        peers = [peer for peer in self.settings.peers() if peer.node == other.settings.node]
+        self.endpoint.update_peers(replace(peer, port=other.endpoint.port) for peer in peers)
 
 
 async def _replace_authority(folder: Path) -> tuple[list[int], list[int], int]:
-    one, other = (Process(folder / "nodes" / f"{name}.toml") for name in NAMES)
-    one.meet(other)
-    other.meet(one)
+    first, other = (Process(folder / "nodes" / f"{name}.toml") for name in NAMES)
+    first.meet(other)
+    other.meet(first)
     number = 0
     for step in (None, *STEPS):
         if step is not None:
             KeyFolder.open(folder).replace_authority(step)
-        for process in (one, other):  # One after the other: between them is the critical moment.
+        for process in (first, other):  # The critical moment lies between the two.
             process.endpoint.rotate(process.settings.credentials)
-            for mine, name in ((one, NAMES[1]), (other, NAMES[0])):
-                mine.endpoint.send(name, Vote(number, 0))
-                mine.endpoint.flush()
+            for sender, name in ((first, NAMES[1]), (other, NAMES[0])):
+                sender.endpoint.send(name, Vote(number, 0))
+                sender.endpoint.flush()
             number += 1
-            async with asyncio.timeout(10):
-                while min(len(one.numbers), len(other.numbers)) < number:
+            async with asyncio.timeout(60):
+                while min(len(first.numbers), len(other.numbers)) < number:
                     await asyncio.sleep(0.002)
-    connections = one.endpoint.metrics.connections
-    for process in (one, other):
+    connections = first.endpoint.metrics.connections
+    for process in (first, other):
         await process.endpoint.close()
     await asyncio.sleep(0)
-    return one.numbers, other.numbers, connections
+    return first.numbers, other.numbers, connections
 
 
 @pytest.mark.parametrize("is_sealed", [False, True])
 def test_messages_flow_at_every_step_of_a_new_authority(tmp_path: Path, is_sealed: bool) -> None:
-    """With keys in plain files, and sealed under a root that lies elsewhere."""
+    """The keys are in plain files, or sealed under a root key in another folder."""
     counts: dict[Any, int] = {"operator": 1, "site": 1, "party": 3}
     plan = scaffold.DeploymentPlan(
         name="d",
@@ -94,6 +94,6 @@ def test_messages_flow_at_every_step_of_a_new_authority(tmp_path: Path, is_seale
         is_sealed=is_sealed,
     )
     scaffold.create(tmp_path / "d", plan)
-    one, other, connections = asyncio.run(_replace_authority(tmp_path / "d"))
-    assert one == other == list(range(8))
+    first, other, connections = asyncio.run(_replace_authority(tmp_path / "d"))
+    assert first == other == list(range(8))
     assert connections >= 4

@@ -1,4 +1,4 @@
-"""The shared configuration of a standing committee: its queries, sources and schedule."""
+"""The shared configuration of a committee: its queries, sources and schedule."""
 
 import tomllib
 from collections.abc import Mapping, Sequence
@@ -175,7 +175,7 @@ def read_questions(text: str, where: str) -> CommitteeFile | QuestionsFile:
     try:
         has_several = "question" in tomllib.loads(text)
     except tomllib.TOMLDecodeError:
-        has_several = False  # What is wrong is told below.
+        has_several = False  # The error is reported below.
     if has_several:
         return load(text, QuestionsFile, where)
     return load(text, CommitteeFile, where)
@@ -185,20 +185,20 @@ def questions_of(file: CommitteeFile | QuestionsFile) -> Questions:
     """Return the queries by name, each with the sources that take part in it."""
     if isinstance(file, CommitteeFile):
         return {"": file}
-    return {query.name: _alone(query, file) for query in file.question}
+    return {query.name: _single_query_file(query, file) for query in file.question}
 
 
-def _alone(asked: NamedQuestion, file: QuestionsFile) -> CommitteeFile:
+def _single_query_file(query: NamedQuestion, file: QuestionsFile) -> CommitteeFile:
     """Return the configuration of a committee that has only this query."""
     common: dict[str, Any] = {
-        name: getattr(asked, name) for name in QuestionTable.__struct_fields__
+        name: getattr(query, name) for name in QuestionTable.__struct_fields__
     }
-    source = tuple(source for source in file.source if asked.takes(source))
+    source = tuple(source for source in file.source if query.takes(source))
     return CommitteeFile(format=file.format, source=source, **common)
 
 
 def _capacity_of(file: CommitteeFile) -> Query:
-    # Only who computes a capacity waits for the statistics that it needs.
+    # Imported here, because only a capacity query needs these slow statistics modules.
     from veilgrid.analytics.capacity.program import FailureModel
     from veilgrid.committee.capacity_query import Fleet, FleetCapacity
 
@@ -206,7 +206,7 @@ def _capacity_of(file: CommitteeFile) -> Query:
     failure = np.array([source.failure for source in file.source], np.float64).T
     fleet = Fleet(
         tuple(source.name for source in file.source),
-        np.maximum(bounds[:, 0], 0.0),  # Below zero is for what the same source sells or feeds in.
+        np.maximum(bounds[:, 0], 0.0),  # A negative bound is for the source's other queries.
         bounds[:, 1],
         file.scenarios,
         FailureModel(np.array(file.chances, np.float64), failure),
@@ -319,17 +319,17 @@ class Agreed:
         return {}
 
     def _form(self, row: int) -> ReadingForm | OrderForm:
-        asked = self.computation
-        if isinstance(asked, MarketQuery):
-            return asked.form(row)
-        parts = {part.name: part for part in asked.layout.of_rows(np.array([row])).parts}
+        query = self.computation
+        if isinstance(query, MarketQuery):
+            return query.form(row)
+        parts = {part.name: part for part in query.layout.of_rows(np.array([row])).parts}
         value, offset = parts["value"], parts.get("offset")
         invariant(isinstance(value, Number), "a reading is a number")
         return ReadingForm(
-            asked.scale,
-            asked.usual(row),
+            query.scale,
+            query.usual(row),
             int(np.atleast_1d(value.lower)[0]),  # type: ignore[union-attr]
             tuple(value.weights()[0].tolist()),  # type: ignore[union-attr]
-            asked.edges,
+            query.edges,
             tuple(offset.weights()[0].tolist()) if isinstance(offset, Number) else (),
         )

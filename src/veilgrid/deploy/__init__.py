@@ -1,1 +1,1 @@
-"""Which machine runs where: folders of a deployment, its keys, its settings and its processes."""
+"""Deployments: the files, keys and processes with which several organisations plan together."""

@@ -19,9 +19,9 @@ from veilgrid.machine import NodeId
 from veilgrid.secret import Randomness
 
 Clock = Callable[[], float]
-"""Seconds since 1970."""
+"""Returns the time in seconds since 1970."""
 HERE: Final = "as installed here"
-"""How the name of a program ends that ``veilgrid init`` writes into a policy for development."""
+"""The suffix of the program name that ``veilgrid init`` writes into a development policy."""
 EXPIRED: Final = "the admission has expired or was revoked, and no new evidence was presented"
 UNAVAILABLE: Final = b"no evidence is available"
 """The answer of a node whose provider failed. It counts as silence, so the challenge is resent."""
@@ -68,37 +68,37 @@ class PolicyAssessor:
         valid_s: float = VALID_S,
     ) -> None:
         self._path = policy if isinstance(policy, Path) else None
-        self._stamp = self._changed_at()
+        self._stamp = self._modified_ns()
         rules = policy if isinstance(policy, Policy) else _read(policy)
         self._gate = Gate(rules, randomness, answer_max_s=answer_max_s, valid_s=valid_s)
         self._clock, self._answer_max_s = clock, answer_max_s
-        self._open: dict[str, tuple[bytes, float]] = {}
-        self._was_good: set[str] = set()
+        self._challenges: dict[str, tuple[bytes, float]] = {}
+        self._admitted_before: set[str] = set()
         self._is_overdue: set[str] = set()
 
     def replace_policy(self, policy: Policy) -> None:
         """Switch to another policy and challenge all peers again [attestation 8]."""
         self._gate.replace_policy(policy)
-        self._open.clear()
+        self._challenges.clear()
 
-    def ask(self, who: str, public_key: bytes) -> bytes | None:
-        """Return the nonce to challenge ``who`` with, or None while its admission is valid."""
-        self._reread()
+    def ask(self, node: str, public_key: bytes) -> bytes | None:
+        """Return the nonce with which to challenge a node, or None while its admission is valid."""
+        self._reload_policy()
         now_s = self._clock()
-        if self._gate.admission(NodeId(who), now_s) is not None:
+        if self._gate.admission(NodeId(node), now_s) is not None:
             return None
-        nonce, since_s = self._open.get(who, (b"", 0.0))
+        nonce, since_s = self._challenges.get(node, (b"", 0.0))
         if nonce and now_s - since_s <= self._answer_max_s:
             return nonce
         if nonce:
-            self._is_overdue.add(who)
-        nonce = self._gate.challenge(NodeId(who), public_key, now_s)
-        self._open[who] = nonce, now_s
+            self._is_overdue.add(node)
+        nonce = self._gate.challenge(NodeId(node), public_key, now_s)
+        self._challenges[node] = nonce, now_s
         return nonce
 
-    def judge(self, who: str, nonce: bytes, evidence: bytes) -> Judgement | None:
+    def judge(self, node: str, nonce: bytes, evidence: bytes) -> Judgement | None:
         """Verify an answer; return None if it is ``UNAVAILABLE`` or not for the last challenge."""
-        expected_nonce, since_s = self._open.get(who, (b"", 0.0))
+        expected_nonce, since_s = self._challenges.get(node, (b"", 0.0))
         now_s = self._clock()
         if (
             evidence == UNAVAILABLE
@@ -106,28 +106,28 @@ class PolicyAssessor:
             or not 0 <= now_s - since_s <= self._answer_max_s
         ):
             return None
-        del self._open[who]
-        self._is_overdue.discard(who)
+        del self._challenges[node]
+        self._is_overdue.discard(node)
         digest = hashlib.sha256(evidence).digest()
         try:
-            claims = self._gate.admit(NodeId(who), decode(evidence, f"evidence of {who}"), now_s)
+            claims = self._gate.admit(NodeId(node), decode(evidence, f"evidence of {node}"), now_s)
         except ConfigError as error:
             return Judgement(is_accepted=False, evidence=digest, reason=str(error))
         except EvidenceRefused as refused:
-            _log.warning("%s: %s", who, refused)
+            _log.warning("%s: %s", node, refused)
             reason = "; ".join(refused.problems)
             return Judgement(is_accepted=False, evidence=digest, reason=reason)
-        self._was_good.add(who)
+        self._admitted_before.add(node)
         kind = "hardware" if claims.hardware else "not hardware"
         return Judgement(is_accepted=True, evidence=digest, reason=f"{claims.kind} ({kind})")
 
-    def lapsed(self, who: str) -> Judgement | None:
+    def lapsed(self, node: str) -> Judgement | None:
         """Return a rejection if an admission ended without new evidence [attestation 8.2]."""
-        if who not in self._was_good or who not in self._is_overdue:
+        if node not in self._admitted_before or node not in self._is_overdue:
             return None
         return Judgement(is_accepted=False, evidence=b"", reason=EXPIRED)
 
-    def _changed_at(self) -> int:
+    def _modified_ns(self) -> int:
         if self._path is None:
             return 0
         try:
@@ -135,9 +135,9 @@ class PolicyAssessor:
         except OSError:
             return -1
 
-    def _reread(self) -> None:
+    def _reload_policy(self) -> None:
         """Reload a changed policy file. While it is unreadable, the previous policy applies."""
-        stamp = self._changed_at()
+        stamp = self._modified_ns()
         if self._path is None or stamp == self._stamp:
             return
         self._stamp = stamp
@@ -148,10 +148,10 @@ class PolicyAssessor:
 
 
 def _read(path: Path) -> Policy:
-    """Read a policy; a program that is named as installed here may have been brought up to date.
+    """Read a policy, and let it accept the installed version if it was written for development.
 
-    Software evidence proves nothing about a program, so a new version of veilgrid on all hosts must
-    not end what ran before.
+    Software evidence proves nothing about a program, so upgrading veilgrid on all hosts must not
+    stop a deployment that ran before.
     """
     policy = read_policy(path)
     known = {entry.measurement for entry in policy.program if entry.kind == "software"}

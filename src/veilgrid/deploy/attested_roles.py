@@ -63,15 +63,15 @@ def attested(
     Parameters
     ----------
     machine
-        What the process does otherwise.
+        The machine of the process's role.
     me
-        Its name.
+        The name of the process.
     agreement
-        Holds the key under which it signs.
+        The ledger's configuration, which holds the process's public key.
     provider
-        Makes this process's evidence.
+        The source of this process's evidence.
     policy
-        File by which validators judge; read again when it changes.
+        The policy file of a validator, which is reloaded when it changes.
     """
     quote = quote_by(provider, time.time)
     if str(me) not in agreement.validators:
@@ -81,9 +81,9 @@ def attested(
 
 
 def software_files(folder: Path) -> Files:
-    """Make a development root and a policy that accepts it and this program: not hardware.
+    """Create a development root, and a policy that accepts it and this program.
 
-    What that is worth is in [attestation 8.3].
+    This involves no hardware; [attestation 8.3] says what it proves.
     """
     provider = SoftwareProvider.create(folder / ROOT)
     text = development_policy(provider.root_key, provider.measurement, "veilgrid, as it runs here")
@@ -111,7 +111,7 @@ def build_worker(
     signer: Signs,
     verify_keys: Mapping[NodeId, bytes],
 ) -> Machine:
-    """Make a worker that shows evidence."""
+    """Build a worker that presents evidence."""
     agreement = msgspec.msgpack.decode(arguments.inner, type=LedgerAgreement)
     machine = ledger_day.build_worker(me, agreement, records, signer, verify_keys)
     return _add_software_attestation(machine, me, agreement, arguments, verify_keys)
@@ -125,7 +125,7 @@ def build_group(
     randomness: Randomness,
     verify_keys: Mapping[NodeId, bytes],
 ) -> Machine:
-    """Make the edge devices of one process, which show evidence."""
+    """Build the edge devices of one process, which present evidence."""
     inner = msgspec.msgpack.decode(arguments.inner, type=ledger_day.GroupArguments)
     machine = ledger_day.build_group(me, inner, records, signer, randomness, verify_keys)
     return _add_software_attestation(machine, me, inner.agreement, arguments, verify_keys)
@@ -138,6 +138,6 @@ def _add_software_attestation(
     arguments: Evidenced,
     verify_keys: Mapping[NodeId, bytes],
 ) -> Machine:
-    known = ledger_day.with_keys(agreement, verify_keys)
+    keyed_agreement = ledger_day.with_keys(agreement, verify_keys)
     provider = SoftwareProvider.load(Path(arguments.root), arguments.measurement)
-    return attested(machine, me, known, provider, Path(arguments.policy))
+    return attested(machine, me, keyed_agreement, provider, Path(arguments.policy))

@@ -1,16 +1,15 @@
-"""The data of one turn, as they were when its gate closed: own folder, batteries where they are.
+"""The snapshot of a process's data that is taken at each gate closure, and its stored plans.
 
-A process's scenario folder holds what is the same each day. Files in ``DAY/`` inside it (as
-``2026-06-01/load_p_mw.csv``) take the place of those with the same name on that day. ``energy.csv``
-there (device, energy_mwh) says what batteries and heat stores hold when the plan begins; for the
-others it is what the last plan leaves them.
+A process's scenario folder holds the typical day. Files in ``DAY/`` inside it, such as
+``2026-06-01/load_p_mw.csv``, replace those with the same name on that day. ``energy.csv`` there
+(device, energy_mwh) gives the stored energy of batteries and heat stores at the start of the plan.
+Devices that it does not list start with the energy that the last plan leaves them.
 """
 
 import hashlib
 import json
 import logging
 import shutil
-import tempfile
 from dataclasses import replace
 from datetime import datetime
 from pathlib import Path
@@ -28,15 +27,16 @@ from veilgrid.deploy.daily.calendar import (
 )
 from veilgrid.deploy.gate_closure import Turn, day_before
 from veilgrid.deploy.member_data import open_member_data
-from veilgrid.deploy.settings import Settings
-from veilgrid.deploy.telemetry import (
+from veilgrid.deploy.report_tables import (
     DeviceState,
-    laid_over,
     read_reports,
     read_states,
     table_in,
 )
+from veilgrid.deploy.settings import Settings
+from veilgrid.deploy.telemetry import laid_over
 from veilgrid.errors import Finding, InputError, SetupError
+from veilgrid.files import PRIVATE_FILE, PRIVATE_FOLDER, atomic_folder, write_file
 from veilgrid.grid.horizon import Horizon
 from veilgrid.grid.network import Floats
 from veilgrid.plan.carry_over import begun_with
@@ -50,39 +50,38 @@ _STAMP: Final = ".inputs"
 _ERRORS: Final = ".forecast-errors"
 _DAY_MINUTES: Final = 1440
 _RECENT_S: Final = 3600.0
-"""What a device reported longer before a gate closes is not what it holds then."""
+"""A state that was reported longer than this before gate closure is not used."""
 _log = logging.getLogger("veilgrid.node")
 
 
 def at_gate_closure(settings: Settings, turn: Turn, inputs: DayInputs | None = None) -> Settings:
-    """Return the settings of a turn, with the data as they are now; once, also after a restart.
+    """Return the settings of a planning run, with a snapshot of the data that survives a restart.
 
-    ``inputs`` are those of the operator's bulletin; they replace the horizon and the tariff.
+    ``inputs`` are the operator's daily inputs; they replace the horizon and the tariff.
 
     Raises
     ------
     InputError
-        All that is wrong with the own folder.
+        Lists all errors in the process's data folder.
     SetupError
-        The copy cannot be written.
+        The snapshot cannot be written.
     """
-    taken = replace(settings, turn=turn)
-    is_sealed = settings.deployment.scheme == "sealed" and bool(settings.deployment.register)
-    if is_sealed and settings.me.role != "site":
-        return taken
+    run_settings = replace(settings, turn=turn)
+    has_private_data = bool(settings.deployment.register)
+    if has_private_data and settings.me.role != "site":
+        return run_settings
     target = settings.state_folder / _DATA / turn.slug
     stamp = b"" if inputs is None else hashlib.sha256(msgspec.msgpack.encode(inputs)).digest()
     if stamp and (target / _STAMP).is_file() and (target / _STAMP).read_bytes() != stamp:
-        shutil.rmtree(target)  # The operator failed before the register was closed.
+        shutil.rmtree(target)  # The operator failed before it had published the bulletin.
     if not target.is_dir():
-        base = settings.data_folder if is_sealed else Path(settings.scenario)
-        scenario, measured, errors = _bid(settings, base, turn, inputs)
+        base = settings.data_folder if has_private_data else Path(settings.scenario)
+        scenario, measured, errors = _prepare_bid(settings, base, turn, inputs)
         for remark in scenario.remarks:
             _log.info("%s: %s", turn.name, remark)
         try:
             target.parent.mkdir(parents=True, exist_ok=True, mode=0o700)
-            part = Path(tempfile.mkdtemp(prefix=".part-", dir=target.parent))
-            try:
+            with atomic_folder(target, mode=PRIVATE_FOLDER) as part:
                 scenario.write(part)
                 (part / _MEASURED).write_text(json.dumps(measured), encoding="utf-8")
                 if errors:
@@ -90,35 +89,31 @@ def at_gate_closure(settings: Settings, turn: Turn, inputs: DayInputs | None = N
                     (part / _ERRORS).write_text(json.dumps(samples), encoding="utf-8")
                 if stamp:
                     (part / _STAMP).write_bytes(stamp)
-                part.replace(target)
-            finally:
-                shutil.rmtree(part, ignore_errors=True)
         except OSError as error:
             raise SetupError(f"{target} cannot be written ({error.strerror})") from None
-    return replace(taken, day_folder=target)
+    return replace(run_settings, day_folder=target)
 
 
 def keep_plan(settings: Settings, sites: list[dict[str, Any]]) -> None:
-    """Remember a turn's plan: the next one begins where it ends."""
+    """Store the plan of a run, because the next day starts with the energy that it leaves."""
     if settings.turn is None or settings.me.role != "site":
         return
-    from veilgrid.pki import write_private
 
     folder = settings.state_folder / _PLANS
     folder.mkdir(parents=True, exist_ok=True, mode=0o700)
-    write_private(folder / f"{settings.turn.slug}.json", json.dumps(sites).encode())
+    write_file(folder / f"{settings.turn.slug}.json", json.dumps(sites), mode=PRIVATE_FILE)
 
 
 def plan_files(settings: Settings) -> dict[str, tuple[Path, Path]]:
-    """Return by day the newest plan, and the folder with the data that it was made from."""
+    """Return for each day the latest plan, and the folder with the data that it was made from."""
     home = settings.state_folder
     plans = sorted((home / _PLANS).glob("*.json"), key=lambda path: path.stem)
     return {path.stem[:10]: (path, home / _DATA / path.stem) for path in plans}
 
 
 def last_plan(settings: Settings, day: str, before: Turn) -> list[dict[str, Any]]:
-    """Return the newest plan of a day that was made before a turn; empty if there is none."""
-    found = sorted(
+    """Return a day's latest plan that was made before a run; empty if there is none."""
+    paths = sorted(
         (
             path
             for path in (settings.state_folder / _PLANS).glob(f"{day}*.json")
@@ -126,14 +121,14 @@ def last_plan(settings: Settings, day: str, before: Turn) -> list[dict[str, Any]
         ),
         key=lambda path: path.stem,
     )
-    sites: list[dict[str, Any]] = json.loads(found[-1].read_bytes()) if found else []
+    sites: list[dict[str, Any]] = json.loads(paths[-1].read_bytes()) if paths else []
     return sites
 
 
-def _held(settings: Settings, turn: Turn) -> dict[str, float]:
-    """Return what batteries hold when the day of a turn begins, MWh, by the plan of the day before.
+def _carried_energy(settings: Settings, turn: Turn) -> dict[str, float]:
+    """Return the stored energy in MWh at the start of a day, from the plan of the day before.
 
-    A plan that is made again during its day begins where the day did: what has been is fixed.
+    A re-plan also starts at the beginning of its day, because its elapsed intervals are fixed.
     """
     sites = last_plan(settings, day_before(turn.day), turn)
     return {
@@ -144,17 +139,17 @@ def _held(settings: Settings, turn: Turn) -> dict[str, float]:
     }
 
 
-def _bid(
+def _prepare_bid(
     settings: Settings, base: Path, turn: Turn, inputs: DayInputs | None
 ) -> tuple[Scenario, dict[str, float], dict[str, Floats]]:
     """Return the day to bid, the measured energies in MWh, and each bus's forecast errors."""
-    own = base / turn.day
-    files = {path.name: path.read_bytes() for path in own.glob("[!.~]*") if path.is_file()}
+    day_folder = base / turn.day
+    files = {path.name: path.read_bytes() for path in day_folder.glob("[!.~]*") if path.is_file()}
     typical = open_member_data(base)
     scenario = (
         _on_day(settings, typical, turn, files)
         if inputs is None
-        else _under(inputs, typical, files)
+        else _with_inputs(inputs, typical, files)
     )
     errors: dict[str, Floats] = {}
     if inputs is not None and (settings.deployment.service_offset or (base / "history").is_dir()):
@@ -164,23 +159,23 @@ def _bid(
         for warning in warnings:
             _log.warning("%s: %s", turn.name, warning)
     reports, notes = read_reports(reports_folder(settings), scenario.horizon), Notes()
-    written = read_states(table_in(own, ENERGY, notes), notes, scenario.horizon)
+    supplied = read_states(table_in(day_folder, ENERGY, notes), notes, scenario.horizon)
     if notes.findings:
         raise InputError(notes.findings)
     for name in [name for name, state in reports.states.items() if not _is_recent(state, turn)]:
         notes.remark(f"reported state of {name}", "is not used: it is more than an hour old")
     scenario = replace(scenario, remarks=(*scenario.remarks, *notes.remarks))
-    recent = {name: one for name, one in reports.states.items() if _is_recent(one, turn)}
-    held = {} if "devices.csv" in tables_among(files) else _held(settings, turn)
-    # What a battery holds at noon says less about midnight than the plan that it follows.
-    ahead = {name: one for name, one in recent.items() if name not in held} | written
-    scenario = begun_with(scenario, held, "the last plan leaves")
+    recent = {name: state for name, state in reports.states.items() if _is_recent(state, turn)}
+    carried = {} if "devices.csv" in tables_among(files) else _carried_energy(settings, turn)
+    # The plan predicts a battery's energy at midnight better than a measurement at noon does.
+    ahead = {name: state for name, state in recent.items() if name not in carried} | supplied
+    scenario = begun_with(scenario, carried, "the last plan leaves")
     scenario = laid_over(scenario, replace(reports, states={} if turn.since else ahead))
-    return scenario, {name: one.energy_mwh for name, one in (written | recent).items()}, errors
+    return scenario, {name: state.energy_mwh for name, state in (supplied | recent).items()}, errors
 
 
 def _on_day(settings: Settings, typical: Scenario, turn: Turn, files: dict[str, bytes]) -> Scenario:
-    """Return the day without a bulletin; a fixed register also fixes its length."""
+    """Return the day without daily inputs; fixed public parameters also fix its length."""
     has_register = bool(settings.deployment.register)
     zone = settings.deployment.zone
     horizon = horizon_on(typical.horizon, turn.day, zone, keep_length=has_register)
@@ -192,14 +187,16 @@ def _on_day(settings: Settings, typical: Scenario, turn: Turn, files: dict[str, 
     return replace(scenario, buy=typical.buy[index], sell=typical.sell[index])
 
 
-def _under(inputs: DayInputs, typical: Scenario, files: dict[str, bytes]) -> Scenario:
+def _with_inputs(inputs: DayInputs, typical: Scenario, files: dict[str, bytes]) -> Scenario:
     """Return the day with the operator's horizon and tariff."""
-    here, there = (
+    local_grid, public_grid = (
         f"intervals of {horizon.interval_minutes} minutes from {horizon.local_time(0):%H:%M}"
         for horizon in (typical.horizon, inputs.horizon)
     )
-    if here != there:
-        raise InputError([Finding("scenario.toml", f"has {here}", f"the community plans {there}")])
+    if local_grid != public_grid:
+        raise InputError(
+            [Finding("scenario.toml", f"has {local_grid}", f"the community plans {public_grid}")]
+        )
     scenario = scenario_on(typical, inputs.horizon, files)
     remarks = scenario.remarks
     if "tariff.csv" in tables_among(files):
@@ -209,9 +206,9 @@ def _under(inputs: DayInputs, typical: Scenario, files: dict[str, bytes]) -> Sce
 
 
 def register_horizons(settings: Settings, turn: Turn, count: int) -> tuple[Horizon, Horizon] | None:
-    """Return the horizon of a fixed register on an ordinary day and on the day of a turn.
+    """Return the horizon of fixed public parameters on an ordinary day and on the day of a run.
 
-    Parties know only the number of intervals, so everybody takes them for one day from midnight.
+    Parties know only the number of intervals, so everybody assumes one day from midnight.
     """
     if _DAY_MINUTES % count or settings.deployment.bulletin_port:
         return None
@@ -223,8 +220,10 @@ def register_horizons(settings: Settings, turn: Turn, count: int) -> tuple[Horiz
 def tariff_warnings(settings: Settings, turn: Turn) -> list[str]:
     """Return a warning if a day has no tariff of its own, or one that states no unit."""
     if not settings.deployment.register:
-        own = Path(settings.scenario) / turn.day
-        files = {path.name: path.read_bytes() for path in own.glob("[!.~]*") if path.is_file()}
+        day_folder = Path(settings.scenario) / turn.day
+        files = {
+            path.name: path.read_bytes() for path in day_folder.glob("[!.~]*") if path.is_file()
+        }
         if "tariff.csv" in tables_among(files):
             return _unit_warnings(settings, turn, files)
     return [f"no prices were given for {turn.day}; the typical day's tariff is used instead"]
@@ -245,18 +244,18 @@ def _is_recent(state: DeviceState, turn: Turn) -> bool:
 
 
 def reports_folder(settings: Settings) -> Path:
-    """Return where the agent of a process's sites keeps what devices report."""
+    """Return the folder in which a site process keeps its devices' reports."""
     return settings.state_folder / "reports"
 
 
 def forecast_errors_in(folder: Path) -> dict[str, Floats]:
-    """Return the error samples of the buses whose bid was a forecast, from a turn's folder."""
+    """Return the error samples of the buses whose bid was a forecast, from a run's snapshot."""
     path = folder / _ERRORS
     samples = json.loads(path.read_bytes()) if path.exists() else {}
     return {bus: np.array(values) for bus, values in samples.items()}
 
 
 def measured_in(folder: Path) -> dict[str, float]:
-    """Return what devices held when the gate of a turn closed, MWh, from the turn's folder."""
-    found: dict[str, float] = json.loads((folder / _MEASURED).read_bytes())
-    return found
+    """Return the devices' stored energy at gate closure in MWh, from a run's snapshot."""
+    energies: dict[str, float] = json.loads((folder / _MEASURED).read_bytes())
+    return energies

@@ -6,7 +6,7 @@
 3. The organisation installs the bundle (:func:`install_bundle`), which fits only its own keys.
 
 The founders exchange both as files. Later members exchange them over the network, with an
-invitation (:mod:`veilgrid.deploy.invitations`).
+invitation (:mod:`veilgrid.deploy.members.invitations`).
 """
 
 import io

@@ -1,4 +1,4 @@
-"""Keys of a deployment's folder: made, replaced while processes run, and looked at [deploy 6]."""
+"""Generate, replace and inspect the keys in a deployment folder [deploy 6]."""
 
 import os
 import shutil
@@ -7,6 +7,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, Literal
 
+from veilgrid.deploy.enrolment import RequestedProcess, SigningRequest, requests_in
 from veilgrid.deploy.settings import (
     DEPLOYMENT,
     DeploymentFile,
@@ -25,7 +26,7 @@ if TYPE_CHECKING:
     from cryptography import x509
 
     from veilgrid.attest.software import SoftwareProvider
-    from veilgrid.deploy.enrolment import RequestedProcess, SigningRequest
+
 
 Step = Literal["introduce", "switch", "retire"]
 RENEW_DAYS: Final = 7.0
@@ -35,16 +36,16 @@ _CURRENT, _NEXT, _FORMER = "authority", "authority-next", "authority-former"
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class KeyState:
-    """What lies on disk for one process; nothing of it is secret.
+    """The public state of one process's key files.
 
     Attributes
     ----------
     days_left
-        Until its certificate ends; None without a certificate.
+        The time until its certificate expires; None if there is no certificate to check.
     fingerprint
-        SHA-256 of its certificate, hexadecimal.
+        The SHA-256 hash of its certificate, in hexadecimal.
     problems
-        Why it could not be used, or not be trusted.
+        The reasons why the files cannot be used or trusted.
     """
 
     node: str
@@ -60,7 +61,7 @@ class KeyState:
 class KeyFolder:
     """The keys of a deployment in one folder: ``deployment.toml``, ``keys``, ``authority``.
 
-    On a host that holds only its own process's keys, :meth:`states` works as well.
+    :meth:`states` also works on a host that holds only the keys of its own processes.
     """
 
     def __init__(
@@ -85,11 +86,11 @@ class KeyFolder:
         return cls(folder, settings.provider() if settings and is_sealed else None)
 
     def deployment(self) -> DeploymentFile:
-        """Return the directory."""
+        """Return the membership file."""
         return read_deployment(self.folder / DEPLOYMENT)
 
     def make(self, node: str, role: str, valid_days: float = VALID_DAYS) -> str:
-        """Make all keys of one process; return its public signature key in hexadecimal."""
+        """Generate all keys of a process, and return its public signing key in hexadecimal."""
         authority = Authority.load(self.folder / _CURRENT)
         signer = fresh_signer()
         self.keys.mkdir(parents=True, exist_ok=True, mode=0o700)
@@ -103,17 +104,17 @@ class KeyFolder:
             verify_key=signer.verify_key,
             valid_days=valid_days,
             password=self._password(node),
-            trusted=self._trusted(),
+            trusted=self._trusted_authorities(),
         )
         return signer.verify_key.hex()
 
-    def certify(self, requests: "Sequence[SigningRequest]", valid_days: float = VALID_DAYS) -> None:
+    def certify(self, requests: Sequence[SigningRequest], valid_days: float = VALID_DAYS) -> None:
         """Write certificates for keys that organisations made themselves."""
         for request in requests:
             for name, content in self.certificate_files(request, valid_days).items():
                 write_public(self.keys / Path(name).name, content)
 
-    def certificate_files(self, request: "SigningRequest", valid_days: float) -> dict[str, bytes]:
+    def certificate_files(self, request: SigningRequest, valid_days: float) -> dict[str, bytes]:
         """Return the certificates and trusted authorities for a request, by path in a bundle."""
         authority, files = Authority.load(self.folder / _CURRENT), {}
         for process in request.processes:
@@ -125,77 +126,81 @@ class KeyFolder:
                 verify_key=bytes.fromhex(entry.verify_key),
                 valid_days=valid_days,
             )
-            files[f"keys/{entry.node}.ca.pem"] = self._trusted()
+            files[f"keys/{entry.node}.ca.pem"] = self._trusted_authorities()
         return files
 
     def rotate(self, nodes: Sequence[str] = (), valid_days: float = VALID_DAYS) -> list[str]:
-        """Give processes new TLS keys and certificates; signature keys stay.
+        """Give processes new TLS keys and certificates; their signing keys do not change.
 
         Parameters
         ----------
         nodes
-            Which; none means all.
+            The names of the processes; empty for all.
         valid_days
-            Of the new certificates.
+            The lifetime of the new certificates.
 
         Returns
         -------
         list of str
-            The processes that have to take them up (SIGHUP).
+            The processes that must reload their files (SIGHUP).
         """
         authority = Authority.load(self.folder / _CURRENT)
-        chosen = self._chosen(nodes)
-        for one in chosen:
-            self._issue(authority, one, valid_days)
-        return [one.node for one in chosen]
+        selected = self._select(nodes)
+        for entry in selected:
+            self._issue(authority, entry, valid_days)
+        return [entry.node for entry in selected]
 
     def rotate_signatures(self, nodes: Sequence[str]) -> list[str]:
-        """Give processes new signature keys and certificates, and name them in the directory.
+        """Give processes new signing keys and certificates, and update the membership file.
 
         Raises
         ------
         InputError
-            A validator is among them: the ledger knows it by its key, so its membership changes.
+            A process is a validator, known to the ledger by its key, or has its keys elsewhere.
         """
-        chosen = self._chosen(nodes)
-        elsewhere = self._asked()
+        selected = self._select(nodes)
+        remote = self._remote_processes()
         advice = "a validator with another key needs a new deployment"
         findings = [
-            Finding(one.node, "is a validator, which the ledger knows by its key", advice)
-            for one in chosen
-            if one.role == "validator"
+            Finding(entry.node, "is a validator, which the ledger knows by its key", advice)
+            for entry in selected
+            if entry.role == "validator"
         ]
         findings += [
-            Finding(one.node, "has its keys elsewhere", "its owner asks anew with `veilgrid join`")
-            for one in chosen
-            if one.node in elsewhere
+            Finding(
+                entry.node,
+                "has its keys elsewhere",
+                "its owner must ask again with `veilgrid join`",
+            )
+            for entry in selected
+            if entry.node in remote
         ]
         if findings:
             raise InputError(findings)
         authority = Authority.load(self.folder / _CURRENT)
         path = self.folder / DEPLOYMENT
         text = path.read_text(encoding="utf-8")
-        for one in chosen:
+        for entry in selected:
             signer = fresh_signer()
-            self._write_secret(self.keys / f"{one.node}.seed", signer.seed)
-            text = text.replace(one.verify_key, signer.verify_key.hex())
+            self._write_secret(self.keys / f"{entry.node}.seed", signer.seed)
+            text = text.replace(entry.verify_key, signer.verify_key.hex())
             authority.issue(
                 self.keys,
-                one.node,
-                one.role,
+                entry.node,
+                entry.role,
                 verify_key=signer.verify_key,
-                password=self._password(one.node),
-                trusted=self._trusted(),
+                password=self._password(entry.node),
+                trusted=self._trusted_authorities(),
             )
         write_public(path, text.encode())
-        return [one.node for one in chosen]
+        return [entry.node for entry in selected]
 
     def replace_authority(self, step: Step) -> list[str]:
-        """Take one of the three steps by which an authority is replaced while all run.
+        """Take one of the three steps that replace the authority while all processes run.
 
-        After ``introduce`` everybody trusts both; after ``switch`` certificates are the new one's;
-        after ``retire`` the old one is trusted no more. Between two steps every process takes up
-        its files.
+        After ``introduce`` everybody trusts both authorities. After ``switch`` the new one signs
+        all certificates, and after ``retire`` the old one is no longer trusted. Every process must
+        reload its files between two steps.
         """
         everyone = list(self.deployment().process)
         former, following = self.folder / _FORMER, self.folder / _NEXT
@@ -208,84 +213,74 @@ class KeyFolder:
             (self.folder / _CURRENT).rename(former)
             following.rename(self.folder / _CURRENT)
             authority = Authority.load(self.folder / _CURRENT)
-            for one in everyone:
-                self._issue(authority, one, VALID_DAYS)
+            for entry in everyone:
+                self._issue(authority, entry, VALID_DAYS)
         else:
             self._require(former.exists(), "was not switched")
             shutil.rmtree(former)
-        for one in everyone:
-            write_public(self.keys / f"{one.node}.ca.pem", self._trusted())
-        return [one.node for one in everyone]
+        for entry in everyone:
+            write_public(self.keys / f"{entry.node}.ca.pem", self._trusted_authorities())
+        return [entry.node for entry in everyone]
 
     def states(self, now_s: float, nodes: Sequence[str] = ()) -> list[KeyState]:
-        """Look at the keys that lie here.
+        """Check the key files of some processes, or of all if ``nodes`` is empty."""
+        return [self._state(entry, now_s) for entry in self._select(nodes)]
 
-        Parameters
-        ----------
-        now_s : seconds since 1970
-            To tell how long certificates last.
-        nodes
-            Which; none means all.
-        """
-        return [self._state(one, now_s) for one in self._chosen(nodes)]
+    # -- helpers ---------------------------------------------------------------------------------
 
-    # -- inside ----------------------------------------------------------------------------------
-
-    def _chosen(self, nodes: Iterable[str]) -> list[ProcessEntry]:
-        listed = {one.node: one for one in self.deployment().process}
-        wanted = list(nodes) or list(listed)
-        known = ", ".join(listed)
+    def _select(self, nodes: Iterable[str]) -> list[ProcessEntry]:
+        entries = {entry.node: entry for entry in self.deployment().process}
+        names = list(nodes) or list(entries)
+        known = ", ".join(entries)
         findings = [
             Finding(node, f"is not in {self.folder / DEPLOYMENT}", f"known: {known}")
-            for node in wanted
-            if node not in listed
+            for node in names
+            if node not in entries
         ]
         if findings:
             raise InputError(findings)
-        return [listed[node] for node in wanted]
+        return [entries[node] for node in names]
 
-    def _issue(self, authority: Authority, one: ProcessEntry, valid_days: float) -> None:
-        asked = self._asked().get(one.node)
-        if asked is not None:  # Its key is elsewhere; the same one is certified again.
+    def _issue(self, authority: Authority, entry: ProcessEntry, valid_days: float) -> None:
+        request = self._remote_processes().get(entry.node)
+        if request is not None:  # Its key is on another host, so that key is certified again.
             certificate = authority.sign(
-                asked.request.encode(),
-                one.node,
-                one.role,
-                verify_key=bytes.fromhex(one.verify_key),
+                request.request.encode(),
+                entry.node,
+                entry.role,
+                verify_key=bytes.fromhex(entry.verify_key),
                 valid_days=valid_days,
             )
-            write_public(self.keys / f"{one.node}.pem", certificate)
-            write_public(self.keys / f"{one.node}.ca.pem", self._trusted())
+            write_public(self.keys / f"{entry.node}.pem", certificate)
+            write_public(self.keys / f"{entry.node}.ca.pem", self._trusted_authorities())
             return
         authority.issue(
             self.keys,
-            one.node,
-            one.role,
-            verify_key=bytes.fromhex(one.verify_key),
+            entry.node,
+            entry.role,
+            verify_key=bytes.fromhex(entry.verify_key),
             valid_days=valid_days,
-            password=self._password(one.node),
-            trusted=self._trusted(),
+            password=self._password(entry.node),
+            trusted=self._trusted_authorities(),
         )
 
-    def _asked(self) -> "dict[str, RequestedProcess]":
-        """Return the processes whose keys organisations made themselves."""
-        from veilgrid.deploy.enrolment import requests_in
-
-        found = requests_in(self.folder)
-        return {one.entry.node: one for request in found for one in request.processes}
+    def _remote_processes(self) -> dict[str, RequestedProcess]:
+        """Return the processes whose keys were generated on other hosts."""
+        requests = requests_in(self.folder)
+        return {process.entry.node: process for r in requests for process in r.processes}
 
     def _password(self, node: str) -> Secret[bytes] | None:
         return None if self._provider is None else self._provider.password(node)
 
-    def _trusted(self) -> bytes:
-        """Return all authorities that count at present, in PEM."""
+    def _trusted_authorities(self) -> bytes:
+        """Return the certificates of all trusted authorities, in PEM."""
         folders = (self.folder / name for name in (_CURRENT, _NEXT, _FORMER))
         return b"".join(
             (folder / "ca.pem").read_bytes() for folder in folders if (folder / "ca.pem").exists()
         )
 
-    def _require(self, is_so: bool, problem: str) -> None:
-        if not is_so:
+    def _require(self, condition: bool, problem: str) -> None:
+        if not condition:
             advice = "the steps are introduce, switch, retire, in this order"
             raise InputError([Finding(str(self.folder), f"a new authority {problem}", advice)])
 
@@ -295,37 +290,37 @@ class KeyFolder:
         else:
             write_private(path, secret.reveal_to(path))
 
-    def _state(self, one: ProcessEntry, now_s: float) -> KeyState:
+    def _state(self, entry: ProcessEntry, now_s: float) -> KeyState:
         from veilgrid.attest.software import is_sealed
 
         problems, days_left, fingerprint = [], None, ""
-        found = _certificate(self.keys / f"{one.node}.pem")
-        is_remote = one.node in self._asked()
+        certificate = _read_certificate(self.keys / f"{entry.node}.pem")
+        is_remote = entry.node in self._remote_processes()
         if is_remote and self.deployment().bulletin_port:
             pass  # The member renews its certificate, so a copy here says nothing about it.
-        elif found is None:
+        elif certificate is None:
             problems.append("certificate is missing or unreadable")
         else:
-            days_left = (found.not_valid_after_utc.timestamp() - now_s) / _DAY_S
-            fingerprint = _fingerprint(found)
-            problems += _certificate_problems(found, one, days_left)
+            days_left = (certificate.not_valid_after_utc.timestamp() - now_s) / _DAY_S
+            fingerprint = _fingerprint(certificate)
+            problems += _certificate_problems(certificate, entry, days_left)
         kinds = () if is_remote else ("key", "seed", "journal-key")
         for suffix in kinds:
-            path = self.keys / f"{one.node}.{suffix}"
+            path = self.keys / f"{entry.node}.{suffix}"
             if not path.is_file():
                 problems.append(f"{path.name} is missing")
             elif path.stat().st_mode & 0o077:
                 problems.append(f"{path.name} can be read by others; chmod 600")
-        seed = self.keys / f"{one.node}.seed"
+        seed = self.keys / f"{entry.node}.seed"
         sealed = is_sealed(seed)
-        if seed.is_file() and not sealed and not _is_seed_of(seed, one.verify_key):
+        if seed.is_file() and not sealed and not _is_seed_of(seed, entry.verify_key):
             problems.append(f"{seed.name} is not the key that {DEPLOYMENT} names")
-        address = "dials only" if one.port is None else f"{one.host}:{one.port}"
+        address = "dials only" if entry.port is None else f"{entry.host}:{entry.port}"
         return KeyState(
-            node=one.node,
-            role=one.role,
+            node=entry.node,
+            role=entry.role,
             address=address,
-            verify_key=one.verify_key,
+            verify_key=entry.verify_key,
             days_left=days_left,
             fingerprint=fingerprint,
             is_sealed=sealed,
@@ -333,7 +328,7 @@ class KeyFolder:
         )
 
 
-def _certificate(path: Path) -> "x509.Certificate | None":
+def _read_certificate(path: Path) -> "x509.Certificate | None":
     from cryptography import x509
 
     try:
@@ -349,7 +344,7 @@ def _fingerprint(certificate: "x509.Certificate") -> str:
 
 
 def _certificate_problems(
-    certificate: "x509.Certificate", one: ProcessEntry, days_left: float
+    certificate: "x509.Certificate", entry: ProcessEntry, days_left: float
 ) -> list[str]:
     from cryptography import x509
 
@@ -363,9 +358,9 @@ def _certificate_problems(
         uris = names.value.get_values_for_type(x509.UniformResourceIdentifier)
     except x509.ExtensionNotFound:
         uris = []
-    if f"veilgrid://{one.role}/{one.node}" not in uris:
-        problems.append(f"certificate does not name {one.role} {one.node}")
-    if f"veilgrid-key:{one.verify_key}" not in uris:
+    if f"veilgrid://{entry.role}/{entry.node}" not in uris:
+        problems.append(f"certificate does not name {entry.role} {entry.node}")
+    if f"veilgrid-key:{entry.verify_key}" not in uris:
         problems.append("certificate vouches for another signature key")
     return problems
 

@@ -7,13 +7,13 @@ only their public part (name, horizon and tariff) is applied when the member's d
 
 import hashlib
 import shutil
-import tempfile
 from collections.abc import Mapping
 from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from veilgrid.errors import Finding, InputError
+from veilgrid.files import PRIVATE_FOLDER, atomic_folder
 from veilgrid.pki import write_private
 
 if TYPE_CHECKING:
@@ -27,18 +27,18 @@ def write_template(folder: Path, node: str, files: Mapping[str, bytes]) -> None:
     """Install the operator's template for a site process without touching the member's data."""
     home = folder / DATA
     home.mkdir(mode=0o700, exist_ok=True)
-    own, record = home / node, folder / "nodes" / f".{node}.template"
+    data_folder, record = home / node, folder / "nodes" / f".{node}.template"
     digest = _digest(files)
     issued = record.read_text(encoding="ascii") if record.is_file() else ""
-    present = _digest(_read_tree(own)) if own.exists() else None
+    present = _digest(_read_tree(data_folder)) if data_folder.exists() else None
     if present in (None, issued, digest):
         if present != digest:
-            _replace_folder(own, files)
-        shutil.rmtree(offered_folder(own), ignore_errors=True)
+            _replace_folder(data_folder, files)
+        shutil.rmtree(offered_folder(data_folder), ignore_errors=True)
         record.parent.mkdir(exist_ok=True)
         write_private(record, digest.encode())
-    elif digest != issued or offered_folder(own).exists():
-        _replace_folder(offered_folder(own), files)
+    elif digest != issued or offered_folder(data_folder).exists():
+        _replace_folder(offered_folder(data_folder), files)
 
 
 def kept_notices(folder: Path) -> list[str]:
@@ -50,12 +50,12 @@ def kept_notices(folder: Path) -> list[str]:
     ]
 
 
-def offered_folder(own: Path) -> Path:
+def offered_folder(data_folder: Path) -> Path:
     """Return the folder that holds the operator's newest template beside a member's own."""
-    return own.with_name(own.name + _OFFERED)
+    return data_folder.with_name(data_folder.name + _OFFERED)
 
 
-def open_member_data(own: Path) -> "Scenario":
+def open_member_data(data_folder: Path) -> "Scenario":
     """Read a member's folder, with the name, horizon and tariff of the newest template.
 
     Raises
@@ -65,17 +65,19 @@ def open_member_data(own: Path) -> "Scenario":
     """
     from veilgrid.scenario.folders import open_scenario
 
-    scenario, offered = open_scenario(own), offered_folder(own)
+    scenario, offered = open_scenario(data_folder), offered_folder(data_folder)
     if not offered.is_dir():
         return scenario
     public = open_scenario(offered)
-    here, there = (
+    local_horizon, public_horizon = (
         f"{horizon.interval_count} intervals of {horizon.interval_minutes} minutes"
         for horizon in (scenario.horizon, public.horizon)
     )
-    if here != there:
-        problem = f"has {here}, but the operator now plans {there}"
-        raise InputError([Finding(str(own), problem, f"adapt your files; {offered} is an example")])
+    if local_horizon != public_horizon:
+        problem = f"has {local_horizon}, but the operator now plans {public_horizon}"
+        raise InputError(
+            [Finding(str(data_folder), problem, f"adapt your files; {offered} is an example")]
+        )
     remark = Finding(str(offered), "provides the name, start and tariff; the rest is your own")
     return replace(
         scenario,
@@ -100,11 +102,6 @@ def _digest(files: Mapping[str, bytes]) -> str:
 
 
 def _replace_folder(target: Path, files: Mapping[str, bytes]) -> None:
-    fresh = Path(tempfile.mkdtemp(prefix=f".{target.name}.", dir=target.parent))
-    try:
+    with atomic_folder(target, mode=PRIVATE_FOLDER, overwrite=True) as temporary:
         for name, content in files.items():
-            write_private(fresh / name, content)
-        shutil.rmtree(target, ignore_errors=True)
-        fresh.replace(target)
-    finally:
-        shutil.rmtree(fresh, ignore_errors=True)
+            write_private(temporary / name, content)

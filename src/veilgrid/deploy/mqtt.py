@@ -17,14 +17,14 @@ _TLS_PORT: Final = 8883
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Broker:
-    """Where messages go, and as whom.
+    """The address, credentials and topic prefixes of a broker.
 
     Attributes
     ----------
     authority
-        Certificate authority of the broker; ``None`` = no TLS.
+        The broker's CA certificate; None turns TLS off.
     prefix, discovery
-        With which topics begin: those of veilgrid, and those that Home Assistant looks at.
+        The prefixes of veilgrid's own topics and of Home Assistant's discovery topics.
     """
 
     host: str
@@ -37,7 +37,7 @@ class Broker:
 
     @property
     def address(self) -> str:
-        """Host and port, for people."""
+        """The host and port, for messages."""
         return f"{self.host}:{self.port}"
 
 
@@ -51,12 +51,12 @@ def broker_at(
     prefix: str = PREFIX,
     discovery: str = DISCOVERY,
 ) -> Broker:
-    """Return the broker at ``HOST[:PORT]``; ``where`` names the address in findings.
+    """Return the broker at ``HOST[:PORT]``; ``where`` names the address in error messages.
 
     Raises
     ------
     InputError
-        There is no such address.
+        The address is invalid.
     SetupError
         The file with the password cannot be read.
     """
@@ -93,7 +93,7 @@ def connect_failure() -> str:
 
 
 def client_of(broker: Broker, *, is_v5: bool = False, reconnects: bool = True) -> Any:
-    """Return a client of the library paho-mqtt that is not connected yet.
+    """Return a paho-mqtt client that is not connected yet.
 
     Raises
     ------

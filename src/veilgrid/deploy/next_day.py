@@ -1,14 +1,13 @@
-"""Another day for the processes of a deployment on disk: same keys, another scenario [deploy 5]."""
+"""Write another day into an existing deployment, keeping its keys and processes [deploy 5]."""
 
 import hashlib
-import json
 import re
-import shutil
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
+from veilgrid.deploy.folder_files import toml_string
 from veilgrid.deploy.member_data import write_template
 from veilgrid.deploy.settings import (
     BULLETIN_PORT,
@@ -18,30 +17,31 @@ from veilgrid.deploy.settings import (
     read_deployment,
 )
 from veilgrid.errors import Finding, InputError, SetupError
+from veilgrid.files import atomic_folder
 from veilgrid.pki import write_private, write_public
 
 REGISTER: Final = "register.day"
+"""The file with the public parameters of a sealed day."""
 PUBLIC: Final = "public"
 """The operator's scenario folder without any device or load: network, horizon and tariff."""
 QUESTION: Final = "committee.toml"
-"""The register of a committee: what it computes, of which sources."""
+"""The file with a committee's queries and sources."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class NextDay:
-    """What is to be planned next.
+    """The day to plan next.
 
     Attributes
     ----------
     scenario
-        Its reference in the directory.
+        Its name or path, as written in the membership file.
     buses
-        All sites.
+        All its sites.
     register, data_of
-        Of a sealed day, as in :class:`~veilgrid.deploy.scaffold.DeploymentPlan`; else empty and
-        None.
+        For a sealed day, as in :class:`~veilgrid.deploy.scaffold.DeploymentPlan`.
     inputs
-        Text of a new ``inputs.toml``, which turns the daily inputs on; empty changes nothing.
+        The text of a new ``inputs.toml``, which turns daily inputs on; empty changes nothing.
     """
 
     scenario: str
@@ -51,31 +51,32 @@ class NextDay:
     inputs: str = ""
 
 
-def take_up(folder: Path, day: NextDay) -> DeploymentFile:
-    """Write another day into a deployment folder; return its directory as it is then.
+def write_next_day(folder: Path, day: NextDay) -> DeploymentFile:
+    """Write another day into a deployment folder, and return the new membership file.
 
-    ``run`` goes up, so that no journal of an earlier day of that name is taken up. The directory is
-    replaced last: a process that is started in between refuses the register and says so.
+    ``run`` is incremented, so that no process resumes from the journal of an earlier day with the
+    same name. The membership file is replaced last. A process that starts in between rejects the
+    public parameters with an error.
 
     Raises
     ------
     ConfigError
-        The directory is wrong.
+        The membership file is invalid.
     InputError
-        Every bus that the day and the directory do not share.
+        Lists the buses that only the day or only the membership file has.
     SetupError
         A file cannot be written.
     """
     path = folder / DEPLOYMENT
     before = read_deployment(path)
-    findings = list(_strangers(before, day, str(path)))
+    findings = list(_bus_mismatches(before, day, str(path)))
     if findings:
         raise InputError(findings)
-    keys = {"scenario": _text(day.scenario), "run": str(before.run + 1)}
+    keys = {"scenario": toml_string(day.scenario), "run": str(before.run + 1)}
     if day.register:
         digest = hashlib.sha256(day.register).hexdigest()
-        keys |= {"register": _text(REGISTER), "register_sha256": _text(digest)}
-    operator = next((one for one in before.process if one.role == "operator"), None)
+        keys |= {"register": toml_string(REGISTER), "register_sha256": toml_string(digest)}
+    operator = next((entry for entry in before.process if entry.role == "operator"), None)
     if day.inputs and not before.bulletin_port:
         if not (day.register and before.closes and operator and operator.port):
             raise InputError([Finding("--prices", "needs a sealed deployment with --closes")])
@@ -86,9 +87,9 @@ def take_up(folder: Path, day: NextDay) -> DeploymentFile:
         if day.register and day.data_of is not None:
             if day.inputs or before.bulletin_port:
                 write_public_scenario(folder, day.data_of(()), day.inputs)
-            for one in before.process:
-                if one.buses:
-                    write_template(folder, one.node, day.data_of(one.buses))
+            for entry in before.process:
+                if entry.buses:
+                    write_template(folder, entry.node, day.data_of(entry.buses))
             write_public(folder / REGISTER, day.register)
         text = with_keys(path.read_text(encoding="utf-8"), keys)
         write_public(path, text.encode())
@@ -98,18 +99,17 @@ def take_up(folder: Path, day: NextDay) -> DeploymentFile:
 
 
 def write_public_scenario(folder: Path, files: Mapping[str, bytes], inputs: str) -> None:
-    """Write what the operator needs for the daily inputs; an empty ``inputs`` keeps that file."""
-    shutil.rmtree(folder / PUBLIC, ignore_errors=True)
-    (folder / PUBLIC).mkdir()
-    for name, content in files.items():
-        write_public(folder / PUBLIC / name, content)
+    """Write the operator's files for daily inputs; an empty ``inputs`` keeps ``inputs.toml``."""
+    with atomic_folder(folder / PUBLIC, overwrite=True) as temporary:
+        for name, content in files.items():
+            write_public(temporary / name, content)
     if inputs:
         write_private(folder / INPUTS, inputs.encode())
         (folder / "inputs").mkdir(mode=0o700, exist_ok=True)
 
 
-def _strangers(before: DeploymentFile, day: NextDay, where: str) -> Iterator[Finding]:
-    owned = {bus for one in before.process for bus in one.buses}
+def _bus_mismatches(before: DeploymentFile, day: NextDay, where: str) -> Iterator[Finding]:
+    owned = {bus for entry in before.process for bus in entry.buses}
     for bus in (bus for bus in day.buses if bus not in owned):
         problem = f"no process runs the edge device of bus {bus}"
         yield Finding(f"{where}, key buses", problem, "add it with `veilgrid key new --role site`")
@@ -119,18 +119,14 @@ def _strangers(before: DeploymentFile, day: NextDay, where: str) -> Iterator[Fin
 
 
 def with_keys(text: str, keys: Mapping[str, str]) -> str:
-    """Set keys of the first table; everything else, comments too, stays as it is."""
+    """Set top-level keys of a membership file, and keep all other text, including comments."""
     head, mark, rest = text.partition("[[process]]")
     for key, value in keys.items():
         line = re.compile(rf"^{key}\s*=\s*(\"(?:[^\"\\]|\\.)*\"|[^#\n]*?)([ \t]*(?:#.*)?)$", re.M)
-        found = line.search(head)
-        if found:
-            start, end = found.span()
-            head = f"{head[:start]}{key} = {value}{found[2]}{head[end:]}"
+        match = line.search(head)
+        if match:
+            start, end = match.span()
+            head = f"{head[:start]}{key} = {value}{match[2]}{head[end:]}"
         else:
             head = f"{head.rstrip()}\n{key} = {value}\n\n"
     return head + mark + rest
-
-
-def _text(value: str) -> str:
-    return json.dumps(value, ensure_ascii=False)

@@ -6,8 +6,8 @@ from veilgrid.deploy.keys import KeyFolder
 from veilgrid.deploy.settings import Settings
 from veilgrid.errors import SetupError
 
-_HOW = "`veilgrid join` takes a host's bundle in; docs/deploy.md says which files it needs"
-_HARMLESS = ("can be read by others", "certificate ends in")
+_ADVICE = "`veilgrid join` installs a host's bundle; docs/deploy.md says which files it needs"
+_WARNING_TEXTS = ("can be read by others", "certificate ends in")
 
 
 def check_files(settings: Settings, now_s: float) -> list[str]:
@@ -20,16 +20,18 @@ def check_files(settings: Settings, now_s: float) -> list[str]:
     """
     folder = KeyFolder(settings.deployment_path.parent, keys=settings.keys_folder)
     (state,) = folder.states(now_s, [settings.me.node])
-    harmless = [text for text in state.problems if any(part in text for part in _HARMLESS)]
-    problems = [text for text in state.problems if text not in harmless]
-    problems += _others(settings, now_s)
+    warnings = [text for text in state.problems if any(part in text for part in _WARNING_TEXTS)]
+    problems = [text for text in state.problems if text not in warnings]
+    problems += _missing_files(settings, now_s)
     if problems:
-        listed = "".join(f"\n  - {problem}" for problem in problems)
-        raise SetupError(f"{settings.node} cannot start from {settings.path}:{listed}\n  {_HOW}")
-    return harmless
+        bullets = "".join(f"\n  - {problem}" for problem in problems)
+        raise SetupError(
+            f"{settings.node} cannot start from {settings.path}:{bullets}\n  {_ADVICE}"
+        )
+    return warnings
 
 
-def _others(settings: Settings, now_s: float) -> Iterator[str]:
+def _missing_files(settings: Settings, now_s: float) -> Iterator[str]:
     if not (settings.keys_folder / f"{settings.me.node}.ca.pem").is_file():
         yield f"{settings.me.node}.ca.pem is missing"
     deployment = settings.deployment
@@ -40,11 +42,11 @@ def _others(settings: Settings, now_s: float) -> Iterator[str]:
             yield str(error)
     if deployment.attested and settings.me.role != "operator":
         if not settings.policy_path.is_file():
-            yield f"{settings.policy_path} is missing, by which evidence of others is judged"
-        yield from _root(settings, now_s)
+            yield f"{settings.policy_path} is missing; it is the policy for the others' evidence"
+        yield from _evidence_problems(settings, now_s)
 
 
-def _root(settings: Settings, now_s: float) -> Iterator[str]:
+def _evidence_problems(settings: Settings, now_s: float) -> Iterator[str]:
     hardware = settings.hardware_provider()
     if hardware is None and not settings.file.software_root:
         yield "attested = true, but the node's file names no software_root and no [hardware] table"
@@ -55,4 +57,4 @@ def _root(settings: Settings, now_s: float) -> Iterator[str]:
         else:
             settings.provider()
     except SetupError as error:
-        yield f"{error}; without it nobody believes this process"
+        yield f"{error}; without it, no other process accepts this one"

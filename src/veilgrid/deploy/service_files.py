@@ -61,7 +61,9 @@ def write_services(folder: Path, nodes: Sequence[str], home: Path) -> None:
 
 def _unit(home: Path) -> str:
     program = shutil.which("veilgrid")
-    command = " ".join(map(_quoted, [program] if program else [sys.executable, "-m", "veilgrid"]))
+    command = " ".join(
+        map(_quote_word, [program] if program else [sys.executable, "-m", "veilgrid"])
+    )
     shell = shlex.quote(str(home)).replace("\n", " ")
     return f"""# sudo useradd --system veilgrid && sudo chown -R veilgrid: {shell}
 # sudo cp {shell}/{UNIT} /etc/systemd/system/ && sudo systemctl enable --now veilgrid
@@ -73,7 +75,7 @@ StartLimitIntervalSec=0
 
 [Service]
 User=veilgrid
-ExecStart={command} up {_quoted(str(home)).replace("$", "$$")}
+ExecStart={command} up {_quote_word(str(home)).replace("$", "$$")}
 ExecReload=/bin/kill -HUP $MAINPID
 Restart=on-failure
 RestartSec=10
@@ -81,7 +83,7 @@ RestartSec=10
 RestartPreventExitStatus=1 2 5
 KillMode=mixed
 TimeoutStopSec=30
-ReadWritePaths={_quoted(str(home))}
+ReadWritePaths={_quote_word(str(home))}
 CacheDirectory=veilgrid
 Environment=NUMBA_CACHE_DIR=%C/veilgrid XDG_CACHE_HOME=%C/veilgrid
 {_HARDENING}
@@ -91,7 +93,7 @@ WantedBy=multi-user.target
 """
 
 
-def _quoted(word: str) -> str:
+def _quote_word(word: str) -> str:
     """Quote one word of a unit file, in which % introduces a specifier."""
     return json.dumps(word, ensure_ascii=False).replace("%", "%%")
 

@@ -64,8 +64,8 @@ class OwnKeys:
         seed = b""
         for record in self._journal.records:
             match record:
-                case SigningSeed(own):
-                    seed = own
+                case SigningSeed(stored):
+                    seed = stored
                 case RegisteredKeys(scope):
                     self._registered[scope] = record
                 case RoundUsed(number, question):

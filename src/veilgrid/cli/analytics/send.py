@@ -1,4 +1,4 @@
-"""``veilgrid send``: submit one source's readings or orders to a standing committee."""
+"""``veilgrid send``: submit one source's readings or orders to a committee."""
 
 import contextlib
 import json
@@ -138,13 +138,13 @@ def send(
         read = _open_meters(meter_options, stack)
         reading = (lambda _: value) if read is None else Followed(read)
         began = time.monotonic()
-        listed = sender.questions(timeout_s)
+        functions = sender.questions(timeout_s)
         has_reading = value is not None or read is not None
-        questions = _select_queries(listed, has_order=order is not None, has_reading=has_reading)
+        questions = _select_queries(functions, has_order=order is not None, has_reading=has_reading)
         timeout_s -= time.monotonic() - began
 
         def work(query_sender: Sender) -> bool:
-            if listed[query_sender.question] == _MARKET:
+            if functions[query_sender.question] == _MARKET:
                 return _send_rounds(
                     query_sender, lambda _: order, rounds or 1, timeout_s, as_json=as_json
                 )
@@ -210,15 +210,17 @@ def _parse_order(buy: float | None, sell: float | None, price: float | None) -> 
     return Order(quantity if sell is None else -quantity, price)
 
 
-def _select_queries(listed: Mapping[str, str], *, has_order: bool, has_reading: bool) -> list[str]:
+def _select_queries(
+    functions: Mapping[str, str], *, has_order: bool, has_reading: bool
+) -> list[str]:
     """Return the queries for which there is a reading or an order to send."""
-    chosen = [
+    selected = [
         name
-        for name, function in listed.items()
+        for name, function in functions.items()
         if (has_order if function == _MARKET else has_reading)
     ]
-    if chosen:
-        return chosen
+    if selected:
+        return selected
     if has_order:
         raise InputError(
             [Finding("--buy, --sell", "this source takes part in no market", "send --value")]
@@ -255,8 +257,8 @@ def _check_options(
         *((name, is_remote) for name in ("user", "password_file", "authority")),
         ("token_file", is_remote and mqtt is None),
     ):
-        given = rounds if option == "rounds" else options[option]
-        if given is not None and not is_used:
+        option_value = rounds if option == "rounds" else options[option]
+        if option_value is not None and not is_used:
             name = f"--{option.replace('_', '-')}"
             findings.append(Finding(name, "has no effect with the other options", "omit it"))
     if wait_s is not None and not wait_s > 0:

@@ -1,4 +1,4 @@
-"""``veilgrid devices``: hand the set-points of a plan on to devices, and take their reports in."""
+"""``veilgrid devices``: send a plan's set-points to devices, and receive their reports."""
 
 import json
 import time
@@ -102,7 +102,7 @@ def devices(
     prefix: str,
     discovery: str,
     once: bool,
-    seed: int | None,  # noqa: ARG001 - part of the contract
+    seed: int | None,  # noqa: ARG001 - every command accepts --seed
     as_json: bool,
 ) -> None:
     """Serve the set-points, prices and limits of RUN by MQTT or HTTP, and receive device reports.
@@ -114,28 +114,28 @@ def devices(
     if mqtt is None and http is None:
         raise InputError([Finding("--mqtt, --http", "one of them is needed")])
     if (http is None) != (token_file is None):
-        raise InputError([Finding("--http, --token-file", "one is nothing without the other")])
-    plans, signals, usual, end, name = (
-        _of_process(run, sites) if run.is_file() else _of_run(run, sites, once)
+        raise InputError([Finding("--http, --token-file", "must be given together")])
+    plans, signals, default_reports, end, name = (
+        _source_from_process(run, sites) if run.is_file() else _source_from_run(run, sites, once)
     )
-    told: deque[str] = deque(maxlen=_LOG_MAX)
+    log_lines: deque[str] = deque(maxlen=_LOG_MAX)
 
-    def tell(line: str) -> None:
-        told.append(line)
+    def log(line: str) -> None:
+        log_lines.append(line)
         click.echo(line, err=True)
 
-    agent = DeviceAgent(plans, reports or usual, tell, signals)
+    agent = DeviceAgent(plans, reports or default_reports, log, signals)
     if not agent.schedules():
-        tell("no plan is agreed on yet; devices hear of the first as soon as it is")
-    with asked_to_end() as is_asked, ExitStack() as held:
+        log("no plan is agreed on yet; devices will receive the first one")
+    with asked_to_end() as is_interrupted, ExitStack() as stack:
         if http is not None and token_file is not None:
             handler = device_handler(agent, first_line(token_file))
-            server = held.enter_context(ThreadServer(handler, http, "choose another --http"))
-            tell(f"set-points are at http://{server.address}/DEVICE/power")
+            server = stack.enter_context(ThreadServer(handler, http, "choose another --http"))
+            log(f"set-points are at http://{server.address}/DEVICE/power")
         last = datetime.now(UTC) + timedelta(seconds=ONCE_S) if once else end
 
         def is_over() -> bool:
-            return is_asked() or datetime.now(UTC) >= last
+            return is_interrupted() or datetime.now(UTC) >= last
 
         if mqtt is not None:
             names = {"prefix": prefix, "discovery": discovery}
@@ -143,58 +143,68 @@ def devices(
             link.run(is_over, withdraws=not once)
         while not is_over():
             time.sleep(0.2)
-        if is_asked():
-            tell("stopped; devices return to their own control")
+        if is_interrupted():
+            log("stopped; devices return to their own control")
     if as_json:
-        listed = [one.device for one in agent.schedules()]
+        names_served = [schedule.device for schedule in agent.schedules()]
         click.echo(
-            json.dumps({"devices": listed, "reports": str(reports or usual), "log": [*told]})
+            json.dumps(
+                {
+                    "devices": names_served,
+                    "reports": str(reports or default_reports),
+                    "log": [*log_lines],
+                }
+            )
         )
 
 
-def _of_run(folder: Path, sites: Sequence[str], is_once: bool) -> _Source:
-    """Return what is handed on, where reports usually go, and until when."""
+def _source_from_run(folder: Path, sites: Sequence[str], is_once: bool) -> _Source:
+    """Return the plans of a finished run."""
     record = read_run(folder)
-    found = schedules(record.scenario, record.tables.devices, sites)
-    _check(found, record.scenario.name, sites, is_once=is_once)
+    planned = schedules(record.scenario, record.tables.devices, sites)
+    _check(planned, record.scenario.name, sites, is_once=is_once)
     signals = [
         site_signals(record.scenario, str(bus), *rows[["net_demand_mw", "price"]].to_numpy(float).T)
         for bus, rows in record.tables.buses.groupby("bus", sort=False)
         if not sites or str(bus) in sites
     ]
-    return _Source(lambda _: found, lambda: signals, Path(REPORTS), _end(found))
+    return _Source(lambda _: planned, lambda: signals, Path(REPORTS), _end(planned))
 
 
-def _of_process(path: Path, sites: Sequence[str]) -> _Source:
-    """Return the same of a process of sites; it reads reports at each gate closure."""
+def _source_from_process(path: Path, sites: Sequence[str]) -> _Source:
+    """Return the plans of a site process, which reads the reports at each gate closure."""
     settings = read_settings(path)
     if settings.me.role != "site" or not settings.deployment.closes:
-        problem = "is no process of sites that plans every day"
+        problem = "is not a site process that plans every day"
         raise InputError([Finding(str(path), problem, "see `veilgrid init --closes`")])
-    own = settings.me.buses
-    if strangers := [site for site in sites if site not in own]:
-        problem = f"{', '.join(strangers)}: not of this process"
-        raise InputError([Finding("--site", problem, f"its sites: {', '.join(own)}")])
+    buses = settings.me.buses
+    if unknown := [site for site in sites if site not in buses]:
+        problem = f"{', '.join(unknown)}: not a site of this process"
+        raise InputError([Finding("--site", problem, f"its sites: {', '.join(buses)}")])
     plans, never = AgreedPlans(settings, sites), datetime.max.replace(tzinfo=UTC)
     name = "-".join([settings.me.node, *map(label_of, sites)])
     return _Source(plans, plans.signals, reports_folder(settings), never, name)
 
 
-def _end(found: Sequence[Schedule]) -> datetime:
-    return max(one.starts[-1] + timedelta(minutes=one.minutes) for one in found)
+def _end(planned: Sequence[Schedule]) -> datetime:
+    return max(schedule.starts[-1] + timedelta(minutes=schedule.minutes) for schedule in planned)
 
 
-def _check(found: Sequence[Schedule], name: str, sites: Sequence[str], *, is_once: bool) -> None:
-    """Refuse what would wait for nothing."""
-    at = {one.site for one in found}
+def _check(planned: Sequence[Schedule], name: str, sites: Sequence[str], *, is_once: bool) -> None:
+    """Reject a run or a site for which there is nothing to serve."""
+    served = {schedule.site for schedule in planned}
     findings = [
-        Finding(f"--site {site}", f"has no device in {name}", f"sites with some: {sorted(at)}")
+        Finding(
+            f"--site {site}", f"has no device in {name}", f"sites with devices: {sorted(served)}"
+        )
         for site in sites
-        if site not in at
+        if site not in served
     ]
-    if not found and not findings:
+    if not planned and not findings:
         findings = [Finding(name, "has no planned device")]
-    if not findings and not is_once and _end(found) <= datetime.now(UTC):
-        findings = [Finding(name, f"ended at {_end(found):%Y-%m-%d %H:%M} UTC", "plan another day")]
+    if not findings and not is_once and _end(planned) <= datetime.now(UTC):
+        findings = [
+            Finding(name, f"ended at {_end(planned):%Y-%m-%d %H:%M} UTC", "plan another day")
+        ]
     if findings:
         raise InputError(findings)

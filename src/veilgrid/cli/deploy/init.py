@@ -1,4 +1,4 @@
-"""``veilgrid init``: the folder of a new deployment [deploy 2]."""
+"""``veilgrid init``: create the folder of a new deployment [deploy 2]."""
 
 import json
 import os
@@ -14,7 +14,7 @@ from veilgrid.deploy.daily.sources import inputs_text
 from veilgrid.deploy.enrolment import BUNDLE, BUNDLES, read_request, requests_in, write_bundles
 from veilgrid.deploy.keys import KeyFolder
 from veilgrid.deploy.member_data import DATA, kept_notices
-from veilgrid.deploy.next_day import REGISTER, NextDay, take_up
+from veilgrid.deploy.next_day import REGISTER, NextDay, write_next_day
 from veilgrid.deploy.node.supervise import nodes_here
 from veilgrid.deploy.service_files import write_services
 from veilgrid.deploy.settings import (
@@ -29,7 +29,7 @@ from veilgrid.deploy.settings import (
 )
 from veilgrid.errors import Finding, InputError
 from veilgrid.pki import VALID_DAYS
-from veilgrid.plan.schemes import uses_mpc
+from veilgrid.plan.schemes import MPC_SCHEME, uses_mpc
 from veilgrid.scenario.folders import open_scenario
 from veilgrid.scenario.scenario import BUNDLED_DAY, Scenario
 
@@ -125,7 +125,7 @@ def init(
     prices: str,
     community_price: str,
     next_day: bool,
-    seed: int | None,  # noqa: ARG001 - part of the contract
+    seed: int | None,  # noqa: ARG001 - every command accepts --seed
     as_json: bool,
 ) -> int:
     """Create the folder DIR of a new deployment: participants, keys, certificates and policy.
@@ -145,24 +145,26 @@ def init(
         return _next_day(context, folder, scenario, prices, as_json)
     needs_sealed = bool(validators == 0 or requests or prices or community_price)
     scheme = scheme or _default_scheme(needs_sealed=needs_sealed)
-    asked = [one.entry for path in requests for one in read_request(path).processes]
+    requested = [process.entry for path in requests for process in read_request(path).processes]
     if seal and software_root is None and production:
         problem = "a root beside the keys that it seals protects nothing"
         advice = "name a file elsewhere with --software-root"
         raise InputError([Finding("--seal", problem, advice)])
-    found = open_scenario(scenario)
-    remarks = tell(found.remarks)
-    buses = tuple(str(site.name) for site in found.day().sites)
-    left = len(set(buses) - {bus for one in asked for bus in one.buses})
-    if asked and context.get_parameter_source("sites") != ParameterSource.COMMANDLINE:
-        sites = min(1, left)
+    loaded = open_scenario(scenario)
+    remarks = tell(loaded.remarks)
+    buses = tuple(str(site.name) for site in loaded.day().sites)
+    vacant_count = len(set(buses) - {bus for entry in requested for bus in entry.buses})
+    if requested and context.get_parameter_source("sites") != ParameterSource.COMMANDLINE:
+        sites = min(1, vacant_count)
     if ledger == "cometbft" and validators is None:
         validators = 4
-    if parties is None and sum(one.role == "party" for one in asked) == _PARTIES - 1:
+    if parties is None and sum(entry.role == "party" for entry in requested) == _PARTIES - 1:
         parties = _PARTIES
-    counts = _counts(scheme == "masked", sites, parties, validators, workers)
+    counts = _counts(not uses_mpc(scheme), sites, parties, validators, workers)
     for role in ("operator", "party", "validator", "worker"):
-        counts[role] = max(counts[role] - len([one for one in asked if one.role == role]), 0)
+        counts[role] = max(
+            counts[role] - len([entry for entry in requested if entry.role == role]), 0
+        )
     has_bulletin = bool(closes and uses_mpc(scheme) and counts["operator"])
     if (prices or community_price) and not has_bulletin:
         problem = "needs --closes, the scheme sealed, and the operator on this host"
@@ -179,17 +181,17 @@ def init(
         is_software_accepted=not production and not requests,
         software_root=software_root,
         is_sealed=seal,
-        register=_register(found) if uses_mpc(scheme) else b"",
-        data_of=lambda buses: found.own_part(buses).files(),
+        register=_public_parameters(loaded) if uses_mpc(scheme) else b"",
+        data_of=lambda buses: loaded.own_part(buses).files(),
         requests=requests,
         inputs=inputs_text(prices) if has_bulletin else "",
-        services=_services(found, community_price, is_hosted=not requests),
+        services=_services(loaded, community_price, is_hosted=not requests),
         closes=closes,
         zone=zone,
         ledger=ledger,
     )
     processes = scaffold.create(folder, plan)
-    party_count = sum(one.role == "party" for one in processes)
+    party_count = sum(entry.role == "party" for entry in processes)
     if requests and counts["party"] > (party_count - 1) // 2:
         click.echo(
             f"warning: this host runs {counts['party']} of {party_count} parties, enough to "
@@ -201,7 +203,7 @@ def init(
     else:
         _show(folder, plan, processes)
         if uses_mpc(scheme):
-            _warn_small_groups(found)
+            _warn_small_groups(loaded)
     return 0
 
 
@@ -209,46 +211,46 @@ def _next_day(
     context: click.Context, folder: Path, scenario: str, prices: str, as_json: bool
 ) -> int:
     """Write another day into the folder; keys, processes and addresses stay."""
-    kept = ("folder", "scenario", "next_day", "prices", "seed", "as_json")
+    allowed = ("folder", "scenario", "next_day", "prices", "seed", "as_json")
     findings = [
         Finding(f"--{name.replace('_', '-')}", "is for a new deployment", "leave it out")
         for name in context.params
-        if name not in kept and context.get_parameter_source(name) == ParameterSource.COMMANDLINE
+        if name not in allowed and context.get_parameter_source(name) == ParameterSource.COMMANDLINE
     ]
     if context.get_parameter_source("scenario") != ParameterSource.COMMANDLINE:
         findings.append(Finding("--scenario", "is not given", "name the next day, or its folder"))
     if findings:
         raise InputError(findings)
     before = KeyFolder.open(folder).deployment()
-    found = open_scenario(scenario)
-    remarks = tell(found.remarks)
+    loaded = open_scenario(scenario)
+    remarks = tell(loaded.remarks)
     is_sealed = uses_mpc(before.scheme)
     day = NextDay(
         scenario=_reference(scenario, folder),
-        buses=tuple(str(site.name) for site in found.day().sites),
-        register=_register(found) if is_sealed else b"",
-        data_of=(lambda buses: found.own_part(buses).files()) if is_sealed else None,
+        buses=tuple(str(site.name) for site in loaded.day().sites),
+        register=_public_parameters(loaded) if is_sealed else b"",
+        data_of=(lambda buses: loaded.own_part(buses).files()) if is_sealed else None,
         inputs=inputs_text(prices) if prices else "",
     )
-    after = take_up(folder, day)
+    after = write_next_day(folder, day)
     bundles = write_bundles(folder) if requests_in(folder) else []
     if prices:
         write_services(folder, [path.stem for path in nodes_here(folder)], folder.absolute())
     for notice in kept_notices(folder):
         click.echo(notice, err=True)
-    name = f"{found.name} run {after.run}"
+    name = f"{loaded.name} run {after.run}"
     if as_json:
-        told = {"path": str(folder), "name": after.name, "scenario": after.scenario, "day": name}
-        click.echo(json.dumps({**told, "remarks": remarks}))
+        summary = {"path": str(folder), "name": after.name, "scenario": after.scenario, "day": name}
+        click.echo(json.dumps({**summary, "remarks": remarks}))
         return 0
     copied = f"{DEPLOYMENT} and {REGISTER}" if is_sealed else DEPLOYMENT
     click.echo(f"the next day is {name}; copy {copied} to every host")
     if is_sealed:
-        click.echo(f"{folder / DATA}/NODE is for who runs NODE: own numbers go into it")
+        click.echo(f"{folder / DATA}/NODE is for the owner of NODE, who enters its own data there")
     if bundles:
         click.echo(f"{folder / BUNDLES} has one file for each organisation: `veilgrid join`")
     if not after.closes:
-        click.echo("then end the processes and start them again")
+        click.echo("then restart the processes")
     return 0
 
 
@@ -271,45 +273,45 @@ def _services(scenario: Scenario, price: str, *, is_hosted: bool) -> dict[str, o
 
 def _default_scheme(*, needs_sealed: bool) -> str:
     if needs_sealed:
-        return "sealed"
+        return MPC_SCHEME
     click.echo(_MASKED_WARNING, err=True)
     return "masked"
 
 
-def _register(found: Scenario) -> bytes:
+def _public_parameters(loaded: Scenario) -> bytes:
     from veilgrid.sealed.register_file import Registered
 
-    return Registered.of(found).octets()
+    return Registered.of(loaded).octets()
 
 
-def _warn_small_groups(found: Scenario) -> None:
-    """Say which limits would tell something of single sites, before these take part."""
+def _warn_small_groups(loaded: Scenario) -> None:
+    """Print which limits would reveal something about single sites, before these take part."""
     from veilgrid.sealed.disclosure_check import small_groups
 
-    for group in small_groups(found.day()):
+    for group in small_groups(loaded.day()):
         click.echo(f"tell the owners: {group}")
 
 
 def _counts(
     is_masked: bool, sites: int, parties: int | None, validators: int | None, workers: int | None
 ) -> dict[Role, int]:
-    """Return how many processes of each role; those that a scheme needs where none is given."""
+    """Return the number of processes of each role, with the scheme's defaults."""
 
-    def given(count: int | None, default: int) -> int:
+    def or_default(count: int | None, default: int) -> int:
         return default if count is None else count
 
-    validator_count = given(validators, 4 if is_masked else 0)
+    validator_count = or_default(validators, 4 if is_masked else 0)
     return {
         "operator": 1 if validator_count or not is_masked else 0,
         "site": sites,
-        "party": given(parties, 0 if is_masked else 3),
+        "party": or_default(parties, 0 if is_masked else 3),
         "validator": validator_count,
-        "worker": given(workers, 2 if is_masked else 0),
+        "worker": or_default(workers, 2 if is_masked else 0),
     }
 
 
 def _reference(scenario: str, folder: Path) -> str:
-    """Return the scenario's name, or its folder as seen from the deployment's."""
+    """Return the scenario's name, or its path relative to the deployment folder."""
     if not Path(scenario).is_dir():
         return scenario
     return os.path.relpath(Path(scenario).absolute(), folder.absolute())
@@ -326,21 +328,21 @@ def _summary(
         "sealed": plan.is_sealed,
         "processes": [
             {
-                "node": one.node,
-                "role": one.role,
-                "host": one.host if one.port is not None else None,
-                "port": one.port,
-                "buses": list(one.buses),
-                "config": str(folder / "nodes" / f"{one.node}.toml"),
-                "verify_key": one.verify_key,
+                "node": entry.node,
+                "role": entry.role,
+                "host": entry.host if entry.port is not None else None,
+                "port": entry.port,
+                "buses": list(entry.buses),
+                "config": str(folder / "nodes" / f"{entry.node}.toml"),
+                "verify_key": entry.verify_key,
             }
-            for one in processes
+            for entry in processes
         ],
     }
 
 
 def _show(folder: Path, plan: scaffold.DeploymentPlan, processes: list[ProcessEntry]) -> None:
-    roles = Counter(one.role for one in processes)
+    roles = Counter(entry.role for entry in processes)
     counts = ", ".join(f"{count} {role}" for role, count in roles.items())
     click.echo(f"{len(processes)} processes ({counts}) for {len(plan.buses)} sites")
     click.echo(f"certificates are valid for {plan.valid_days:g} days")
@@ -359,5 +361,5 @@ def _show(folder: Path, plan: scaffold.DeploymentPlan, processes: list[ProcessEn
         click.echo(f"each validator starts a CometBFT, which listens {ENGINE_PORT} above its port")
     for request in plan.requests:
         path = folder / BUNDLES / f"{read_request(request).organisation}{BUNDLE}"
-        click.echo(f"wrote {path}: send it back; `veilgrid join DIR FILE` takes it in")
+        click.echo(f"wrote {path}: send it back; `veilgrid join DIR FILE` installs it")
     click.echo(f"wrote {folder / DEPLOYMENT}; what to do next: {folder / 'README.md'}")

@@ -5,10 +5,10 @@ from pathlib import Path
 
 import click
 
-from veilgrid.deploy.daily.join import join_with_invitation
 from veilgrid.deploy.enrolment import install_bundle, make_request
-from veilgrid.deploy.invitations import decode_invitation
 from veilgrid.deploy.member_data import kept_notices
+from veilgrid.deploy.members.invitations import decode_invitation
+from veilgrid.deploy.members.join import join_with_invitation
 from veilgrid.deploy.mqtt import broker_at
 from veilgrid.deploy.service_files import write_services
 from veilgrid.deploy.settings import ROLES, ProcessEntry, Role, read_settings
@@ -53,7 +53,7 @@ def join(
     base_port: int,
     mqtt: str | None,
     starts: bool,
-    seed: int | None,  # noqa: ARG001 - part of the contract
+    seed: int | None,  # noqa: ARG001 - every command accepts --seed
     as_json: bool,
 ) -> int:
     """Join a deployment with keys that are generated in DIR and never leave it.

@@ -1,4 +1,4 @@
-"""``veilgrid key``: make keys, replace them while processes run, look at them [deploy 6]."""
+"""``veilgrid key``: generate, rotate and inspect the keys of a deployment [deploy 6]."""
 
 import json
 import time
@@ -17,7 +17,7 @@ from veilgrid.pki import VALID_DAYS, check_name, write_public
 
 _SEED_HELP = "Ignored: keys always come from system randomness."
 _FOLDER = click.Path(exists=True, file_okay=False, path_type=Path)
-_SIGNAL = "send SIGHUP to the processes that run, so that they take them up"
+_SIGNAL = "send SIGHUP to the running processes, so that they reload their keys"
 
 
 @click.group()
@@ -49,20 +49,25 @@ def new(
     port: int | None,
     buses: tuple[str, ...],
     valid_days: float,
-    seed: int | None,  # noqa: ARG001 - part of the contract
+    seed: int | None,  # noqa: ARG001 - every command accepts --seed
     as_json: bool,
 ) -> int:
     """Add the process NODE to the deployment in DIR, with its keys and configuration file."""
     _check_days(valid_days)
     check_name("node", node)
     entry = ProcessEntry(node=node, role=role, verify_key="", host=host, port=port, buses=buses)
-    made = scaffold.add(folder, entry, valid_days)
+    added = scaffold.add(folder, entry, valid_days)
     config = folder / "nodes" / f"{node}.toml"
     if as_json:
-        found = {"node": node, "role": role, "verify_key": made.verify_key, "config": str(config)}
-        click.echo(json.dumps(found))
+        summary = {
+            "node": node,
+            "role": role,
+            "verify_key": added.verify_key,
+            "config": str(config),
+        }
+        click.echo(json.dumps(summary))
     else:
-        click.echo(f"{role} {node} signs under {made.verify_key}")
+        click.echo(f"{role} {node} signs under {added.verify_key}")
         click.echo(f"wrote {config}; copy deployment.toml to everybody again")
     return 0
 
@@ -83,7 +88,7 @@ def rotate(
     nodes: tuple[str, ...],
     signature: bool,
     valid_days: float,
-    seed: int | None,  # noqa: ARG001 - part of the contract
+    seed: int | None,  # noqa: ARG001 - every command accepts --seed
     as_json: bool,
 ) -> int:
     """Issue new TLS keys and certificates to each NODE, or to all processes."""
@@ -99,7 +104,7 @@ def rotate(
     else:
         click.echo(f"new keys and certificates for {', '.join(rotated)} in {keys.keys}")
         for path in bundles:
-            click.echo(f"wrote {path}: send it back; `veilgrid join DIR FILE` takes it in")
+            click.echo(f"wrote {path}: send it back; `veilgrid join DIR FILE` installs it")
         click.echo("copy deployment.toml to everybody and restart them" if signature else _SIGNAL)
     return 0
 
@@ -117,7 +122,7 @@ def rotate(
 def authority(
     folder: Path,
     step: Step,
-    seed: int | None,  # noqa: ARG001 - part of the contract
+    seed: int | None,  # noqa: ARG001 - every command accepts --seed
     as_json: bool,
 ) -> int:
     """Replace the certificate authority of the deployment in DIR while its processes run."""
@@ -142,14 +147,16 @@ def authority(
 def show(
     folder: Path,
     nodes: tuple[str, ...],
-    seed: int | None,  # noqa: ARG001 - part of the contract
+    seed: int | None,  # noqa: ARG001 - every command accepts --seed
     as_json: bool,
 ) -> int:
     """List the keys and certificates of the deployment in DIR, without showing any secret."""
     states = KeyFolder(folder).states(time.time(), nodes)
     has_problem = any(state.problems for state in states)
     if as_json:
-        click.echo(json.dumps({"sound": not has_problem, "keys": [asdict(one) for one in states]}))
+        click.echo(
+            json.dumps({"sound": not has_problem, "keys": [asdict(state) for state in states]})
+        )
     else:
         _show_states(states)
     return 1 if has_problem else 0
@@ -171,7 +178,7 @@ def attest(
     nonce: str,
     out: Path | None,
     pccs: str | None,
-    seed: int | None,  # noqa: ARG001 - part of the contract
+    seed: int | None,  # noqa: ARG001 - every command accepts --seed
     as_json: bool,
 ) -> int:
     """Produce attestation evidence for NODE and print its measurement.
@@ -180,21 +187,24 @@ def attest(
     signed in software, which is for development only.
     """
     settings = read_settings(folder / "nodes" / f"{node}.toml")
-    asked = binding(bytes.fromhex(settings.me.verify_key), hexadecimal("--nonce", nonce))
+    report_data = binding(bytes.fromhex(settings.me.verify_key), hexadecimal("--nonce", nonce))
     hardware, now_s = settings.hardware_provider(), time.time()
     if hardware is not None:
         if pccs is not None:
             click.echo(f"wrote {hardware.download_collateral(pccs, now_s)}", err=True)
-        measurement, evidence = hardware.self_test(now_s).measurement, hardware.quote(asked, now_s)
+        measurement, evidence = (
+            hardware.self_test(now_s).measurement,
+            hardware.quote(report_data, now_s),
+        )
     elif pccs is None and (software := settings.provider()) is not None:
-        measurement, evidence = software.measurement, software.quote(asked, now_s)
+        measurement, evidence = software.measurement, software.quote(report_data, now_s)
     else:
         problem = "has no [hardware] table" + ("" if pccs else " and names no software_root")
         raise InputError([Finding(str(settings.path), problem, "docs/protocols/attestation.md 9")])
     path = (out or folder) / f"{node}.evidence.json"
     path.parent.mkdir(parents=True, exist_ok=True)
     write_public(path, encode(evidence))
-    found = {
+    summary = {
         "node": node,
         "kind": evidence.kind,
         "hardware": hardware is not None,
@@ -202,7 +212,7 @@ def attest(
         "path": str(path),
     }
     if as_json:
-        click.echo(json.dumps(found))
+        click.echo(json.dumps(summary))
     else:
         source = f"{evidence.kind} hardware" if hardware else "software, NOT hardware"
         click.echo(f"quoted by {source}: {measurement.hex()}")
@@ -215,15 +225,15 @@ def attest(
 
 
 def hexadecimal(option: str, text: str, length_min: int = NONCE_LENGTH_MIN) -> bytes:
-    """Return the octets of an option, or a finding."""
+    """Return the bytes of a hexadecimal option, which must have a minimum length."""
     try:
-        octets = bytes.fromhex(text)
+        content = bytes.fromhex(text)
     except ValueError:
-        octets = b""
-    if len(octets) < length_min:
+        content = b""
+    if len(content) < length_min:
         problem = f"expected {2 * length_min} hexadecimal digits or more"
         raise InputError([Finding(option, problem)])
-    return octets
+    return content
 
 
 def _check_days(valid_days: float) -> None:
@@ -239,11 +249,13 @@ def _show_states(states: list[KeyState]) -> None:
     table = Table(box=None, pad_edge=False)
     for name in ("process", "role", "address", "days left", "sealed", "signs under"):
         table.add_column(name, no_wrap=True)
-    for one in states:
-        left = "–" if one.days_left is None else f"{one.days_left:.1f}"
-        sealed = "yes" if one.is_sealed else "no"
-        table.add_row(one.node, one.role, one.address, left, sealed, f"{one.verify_key[:16]}…")
+    for state in states:
+        days_left = "–" if state.days_left is None else f"{state.days_left:.1f}"
+        sealed = "yes" if state.is_sealed else "no"
+        table.add_row(
+            state.node, state.role, state.address, days_left, sealed, f"{state.verify_key[:16]}…"
+        )
     Console().print(table)
-    for one in states:
-        for problem in one.problems:
-            click.echo(f"  - {one.node}: {problem}")
+    for state in states:
+        for problem in state.problems:
+            click.echo(f"  - {state.node}: {problem}")

@@ -6,11 +6,11 @@ from pathlib import Path
 
 import click
 
-from veilgrid.deploy.add_device import add_device
 from veilgrid.deploy.daily.bulletin import Request
 from veilgrid.deploy.daily.transport import call_operator
-from veilgrid.deploy.invitations import VALID_DAYS, encode_invitation
-from veilgrid.deploy.membership import add_member, invite_members, remove_member
+from veilgrid.deploy.members.add_device import add_device
+from veilgrid.deploy.members.invitations import VALID_DAYS, encode_invitation
+from veilgrid.deploy.members.membership import add_member, invite_members, remove_member
 from veilgrid.deploy.node.supervise import nodes_here
 from veilgrid.deploy.settings import Settings, read_settings
 from veilgrid.errors import Finding, InputError

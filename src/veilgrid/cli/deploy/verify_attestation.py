@@ -28,7 +28,7 @@ def verify_evidence_files(
     Raises
     ------
     InputError
-        Options that do not say what evidence has to be bound to, or no policy; a file that is none.
+        The policy or the challenge is missing, or a file holds no evidence.
     """
     findings = []
     if policy is None:
@@ -69,14 +69,14 @@ def verify_evidence_files(
     return entries
 
 
-def show(found: list[dict[str, Any]]) -> None:
-    """Print the entries for a person."""
-    for entry in found:
+def show(entries: list[dict[str, Any]]) -> None:
+    """Print the verdict on each file."""
+    for entry in entries:
         verdict = "accepted" if entry["accepted"] else "NOT accepted"
         click.echo(f"attestation {entry['path']}: {verdict}")
         if entry["kind"] is not None:
-            what = "hardware" if entry["hardware"] else "NOT hardware"
-            click.echo(f"  kind {entry['kind']} ({what}), status {entry['status']}")
+            origin = "hardware" if entry["hardware"] else "NOT hardware"
+            click.echo(f"  kind {entry['kind']} ({origin}), status {entry['status']}")
             click.echo(f"  measurement {entry['measurement']}")
         for problem in entry["problems"]:
             click.echo(f"  - {problem}")

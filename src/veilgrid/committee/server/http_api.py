@@ -532,7 +532,7 @@ async def _body(request: Request, kind: type[T]) -> T | Answer:
     async for piece in request.stream():
         content += piece
         if len(content) > _BODY_MAX:
-            return Answer("too long", f"a message has at hard_limit {_BODY_MAX} bytes")
+            return Answer("too long", f"a message has at most {_BODY_MAX} bytes")
     try:
         return msgspec.json.decode(content, type=kind)
     except (msgspec.DecodeError, UnicodeDecodeError) as error:

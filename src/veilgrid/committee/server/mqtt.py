@@ -60,10 +60,10 @@ class FigureTopics:
         for messages in tuple(self._newest.values()):
             self._send(messages)
 
-    def _report_outage(self, why: str) -> None:
+    def _report_outage(self, reason: str) -> None:
         if not self._is_outage_reported:
             self._is_outage_reported = True
-            self._notify(f"the broker at {self._broker.address} {why}; it is tried again")
+            self._notify(f"the broker at {self._broker.address} {reason}; it is tried again")
 
 
 def _state_topic(figure_topic: str) -> str:
@@ -84,5 +84,5 @@ def _messages(line: bytes, figure: dict[str, Any], broker: Broker) -> list[Messa
         "origin": {"name": "veilgrid"},
     }
     identity = "_".join([broker.prefix, *labels])
-    known = entity(broker.discovery, "sensor", identity, sensor)
-    return [known, Message(topic, line.decode())]
+    discovery = entity(broker.discovery, "sensor", identity, sensor)
+    return [discovery, Message(topic, line.decode())]

@@ -218,7 +218,7 @@ class CommitteeProcess:
                     if topics is not None:
                         topics.publish(line, result)
             case Failed(_, reason, is_final):
-                _log.warning("%s%s", head, f"no figure: {reason}" if is_final else reason)
+                _log.warning("%s%s", head, f"no result: {reason}" if is_final else reason)
                 if is_final:
                     failed = self.board.status.intervals_failed + 1
                     self.board.update(intervals_failed=failed)

@@ -1,4 +1,4 @@
-"""Request a result from a standing committee between two intervals, as one of its members."""
+"""Request a result from a committee between two intervals, as one of its members."""
 
 import time
 from urllib.parse import urlencode

@@ -20,16 +20,16 @@ from veilgrid.committee.config import (
 from veilgrid.committee.config_checks import check_committee
 from veilgrid.committee.server.invitations import write_invitations
 from veilgrid.deploy.enrolment import REQUESTS, SigningRequest, read_request, write_bundles
-from veilgrid.deploy.keys import KeyFolder
-from veilgrid.deploy.next_day import QUESTION
-from veilgrid.deploy.scaffold import (
+from veilgrid.deploy.folder_files import (
     PORT_MAX,
     STATUS_PORT,
+    create_folder,
     entry_text,
     node_text,
-    whole,
     write_new,
 )
+from veilgrid.deploy.keys import KeyFolder
+from veilgrid.deploy.next_day import QUESTION
 from veilgrid.deploy.service_files import write_services
 from veilgrid.deploy.settings import (
     COMMITTEE,
@@ -98,7 +98,7 @@ def create_committee(folder: Path, plan: CommitteePlan) -> tuple[list[ProcessEnt
     """
     requests = [read_request(path) for path in plan.requests]
     remarks = _check(plan, requests)
-    return whole(folder, lambda part, home: _fill(part, plan, requests, home)), remarks
+    return create_folder(folder, lambda part, home: _fill(part, plan, requests, home)), remarks
 
 
 def _check(plan: CommitteePlan, requests: Sequence[SigningRequest]) -> list[str]:

@@ -1,8 +1,9 @@
-"""The bulletin: the signed messages with which the operator opens each planning run [deploy 5].
+"""The signed messages with which the operator publishes each planning run's inputs [deploy 5].
 
 1. The operator publishes the :class:`DayInputs`: horizon, prices, limit and membership.
 2. Each site process answers with a :class:`Declaration` of its devices' public structure.
-3. The operator builds the register from those who answered and publishes the :class:`Bulletin`.
+3. From the answers, the operator builds the public parameters of the secure computation, which
+   files and fields call the *register*. It publishes them with the inputs as the :class:`Bulletin`.
 """
 
 from typing import Final, Literal, TypeVar
@@ -67,7 +68,7 @@ class Declaration(msgspec.Struct, frozen=True):
 
 
 class Bulletin(msgspec.Struct, frozen=True, kw_only=True):
-    """The register of one planning run, and the reason for each process that is left out."""
+    """The inputs and public parameters of a run, and the reason why each absentee is left out."""
 
     inputs: DayInputs
     register: bytes

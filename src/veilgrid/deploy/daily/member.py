@@ -1,4 +1,4 @@
-"""The members' side of the bulletin: fetch the inputs, declare devices, get the register."""
+"""A member's side of the daily inputs: fetch them, declare devices, get the public parameters."""
 
 import logging
 import time
@@ -34,43 +34,45 @@ _log = logging.getLogger("veilgrid.node")
 def fetch_bulletin(settings: Settings, turn: Turn, pause: Pause) -> Bulletin:
     """Return the bulletin of a run, after declaring this process's sites if it has any."""
     bulletin = load_record(settings, turn.slug, Bulletin)
-    operator = next(one.node for one in settings.deployment.process if one.role == "operator")
+    operator = next(entry.node for entry in settings.deployment.process if entry.role == "operator")
     timeout_s = _OPERATOR_TIMEOUTS * settings.deployment.patience_s
-    declaration, complaint, heard_s = None, "", time.monotonic()
+    declaration, last_error, contact_s = None, "", time.monotonic()
     while bulletin is None:
         try:
             request = Request(kind="day", turn=turn.slug, declaration=declaration)
             response = call_operator(settings, request)
         except Unreachable as error:
-            if time.monotonic() - heard_s > timeout_s and (bulletin := _reused(settings, turn)):
+            if time.monotonic() - contact_s > timeout_s and (
+                bulletin := _reuse_bulletin(settings, turn)
+            ):
                 break
             pause(_POLL_S, {operator: str(error)})
             continue
-        heard_s, inputs = time.monotonic(), response.inputs
+        contact_s, inputs = time.monotonic(), response.inputs
         if response.bulletin is not None and response.bulletin.inputs.turn == turn.slug:
             bulletin = response.bulletin
             break
         if inputs and settings.me.role == "site" and not (declaration and declaration.sites):
             try:
-                declaration = _declaration(settings, turn, inputs)
+                declaration = _declare_sites(settings, turn, inputs)
             except (InputError, SetupError) as error:
                 declaration = Declaration(())
-                if str(error) != complaint:
-                    complaint = str(error)
+                if str(error) != last_error:
+                    last_error = str(error)
                     _log.error("%s: %s", turn.name, error)
         pause(_POLL_S, {operator: response.error} if response.error else {})
     save_record(settings, turn.slug, bulletin)
     return bulletin
 
 
-def _declaration(settings: Settings, turn: Turn, inputs: DayInputs) -> Declaration:
-    entries = {one.node: one for one in announced_deployment(settings, inputs).process}
+def _declare_sites(settings: Settings, turn: Turn, inputs: DayInputs) -> Declaration:
+    entries = {entry.node: entry for entry in announced_deployment(settings, inputs).process}
     me = entries.get(settings.me.node, settings.me)
-    closed = at_gate_closure(replace(settings, me=me), turn, inputs)
-    return declare(open_scenario(closed.data_folder), me.buses)
+    snapshot = at_gate_closure(replace(settings, me=me), turn, inputs)
+    return declare(open_scenario(snapshot.data_folder), me.buses)
 
 
-def _reused(settings: Settings, turn: Turn) -> Bulletin | None:
+def _reuse_bulletin(settings: Settings, turn: Turn) -> Bulletin | None:
     """Return the latest bulletin that fits the length of this day, moved to its date."""
     for slug in reversed(earlier_turns(settings, turn)):
         last = load_record(settings, slug, Bulletin)
@@ -79,8 +81,8 @@ def _reused(settings: Settings, turn: Turn) -> Bulletin | None:
         horizon = horizon_on(last.inputs.horizon, turn.day, settings.deployment.zone)
         if horizon.interval_count == last.inputs.horizon.interval_count:
             warning = f"{_UNREACHABLE}; the prices, limit and members of an earlier day apply"
-            kept = (text for text in last.inputs.warnings if not text.startswith(_UNREACHABLE))
-            warnings = (*kept, warning)
+            earlier = (text for text in last.inputs.warnings if not text.startswith(_UNREACHABLE))
+            warnings = (*earlier, warning)
             inputs = msgspec.structs.replace(
                 last.inputs, turn=turn.slug, horizon=horizon, warnings=warnings
             )

@@ -1,4 +1,4 @@
-"""The operator's side of the bulletin: publish inputs, collect declarations, close the register."""
+"""The operator's side of the daily inputs: publish them, collect declarations, answer members."""
 
 import logging
 import math
@@ -30,9 +30,9 @@ from veilgrid.deploy.daily.store import (
     save_record,
 )
 from veilgrid.deploy.gate_closure import Turn
-from veilgrid.deploy.invitations import SENDER_PREFIX, load_issued
 from veilgrid.deploy.maintenance import renewed_certificate
-from veilgrid.deploy.membership import admit_invited, remove_member
+from veilgrid.deploy.members.invitations import SENDER_PREFIX, load_issued
+from veilgrid.deploy.members.membership import admit_invited, remove_member
 from veilgrid.deploy.next_day import PUBLIC
 from veilgrid.deploy.settings import INPUTS, ProcessEntry, Settings, parties_needed
 from veilgrid.errors import ConfigError, InputError, VeilgridError
@@ -40,7 +40,7 @@ from veilgrid.scenario.folders import open_scenario
 from veilgrid.sealed.register_file import Registered
 
 Pause = Callable[[float, dict[str, str]], None]
-"""Wait some seconds for the named processes; raises when the run has to be given up."""
+"""Waits some seconds for the named processes, and raises when the run has to be given up."""
 _SLUG: Final = re.compile(r"\d{4}-\d\d-\d\d(-\d{4})?")
 _RETRY_S: Final = 60.0
 _POLL_S: Final = 0.2
@@ -48,7 +48,7 @@ _log = logging.getLogger("veilgrid.node")
 
 
 class BulletinService:
-    """Opens each planning run and answers the other processes.
+    """The operator's service that opens each planning run and answers the other processes.
 
     Parameters
     ----------
@@ -68,7 +68,7 @@ class BulletinService:
     def respond(self, data: bytes) -> bytes:
         """Return the signed response to a signed request; any thread may call this."""
         settings = self._read()
-        entries = {one.node: one for one in settings.deployment.process}
+        entries = {entry.node: entry for entry in settings.deployment.process}
         try:
             if (sender := claimed_sender(data)).startswith(SENDER_PREFIX):
                 response = _admit(settings, sender, data)
@@ -127,8 +127,8 @@ class BulletinService:
     ) -> tuple[list[Declaration], dict[str, str]]:
         """Wait for the declarations; the timeout starts once a plan is possible at all."""
         deployment = announced_deployment(settings, inputs)
-        sites = [one for one in deployment.process if one.role == "site"]
-        parties = {one.node for one in deployment.process if one.role == "party"}
+        sites = [entry for entry in deployment.process if entry.role == "site"]
+        parties = {entry.node for entry in deployment.process if entry.role == "party"}
         deadline = math.inf
         while True:
             with self._lock:
@@ -136,10 +136,10 @@ class BulletinService:
             problems = {
                 site.node: problem
                 for site in sites
-                if (problem := _problem(site, callers.get(site.node), inputs))
+                if (problem := _exclusion_reason(site, callers.get(site.node), inputs))
             }
             valid = [d for site in sites if site.node not in problems and (d := callers[site.node])]
-            is_flexible = any(site.range_mw for one in valid for site in one.sites)
+            is_flexible = any(site.range_mw for answer in valid for site in answer.sites)
             has_parties = len(parties & callers.keys()) >= parties_needed(deployment)
             if is_flexible and has_parties:
                 deadline = min(deadline, self._clock() + deployment.patience_s)
@@ -162,17 +162,19 @@ def _admit(settings: Settings, sender: str, data: bytes) -> Response:
     return Response(bundle=bundle)
 
 
-def _problem(site: ProcessEntry, declaration: Declaration | None, inputs: DayInputs) -> str:
+def _exclusion_reason(
+    site: ProcessEntry, declaration: Declaration | None, inputs: DayInputs
+) -> str:
     """Return why a site process cannot take part; empty if it can."""
     if declaration is None:
         return "it has not reported since gate closure"
     if not declaration.sites:
         return "its data files are invalid; its own log has the details"
-    if sorted(one.name for one in declaration.sites) != sorted(site.buses):
+    if sorted(declared.name for declared in declaration.sites) != sorted(site.buses):
         return "it declared other buses than its own"
     try:
-        for one in declaration.sites:
-            shape_of(one, inputs.horizon.interval_count)
+        for declared in declaration.sites:
+            shape_of(declared, inputs.horizon.interval_count)
     except ValueError as error:
         return str(error)
     return ""

@@ -1,4 +1,4 @@
-"""Build the register of a planning run from the public inputs and the members' declarations."""
+"""Build a planning run's public parameters from the daily inputs and the members' declarations."""
 
 import math
 from collections.abc import Collection, Mapping, Sequence
@@ -25,14 +25,14 @@ _PER_INTERVAL_MAX: Final = 1000
 
 
 def declare(scenario: Scenario, buses: Collection[str]) -> Declaration:
-    """Return what the register needs to know about a member's sites."""
+    """Return the structure of a member's sites that the public parameters need."""
     sites = []
     for site in scenario.day().sites:
         if str(site.name) not in buses:
             continue
         shape = Shape.of(site)
         values = {field.name: getattr(shape, field.name) for field in fields(shape)}
-        arrays = {name: one for name, one in values.items() if isinstance(one, np.ndarray)}
+        arrays = {name: value for name, value in values.items() if isinstance(value, np.ndarray)}
         arrays["inject_p"] = np.concatenate(shape.active_entries)
         span = float(np.max(abs(site.inject_p) @ (site.upper - site.lower), initial=0.0))
         span_mw = float(np.clip(span * scenario.network.base_mva, *_RANGE_MW))
@@ -40,8 +40,8 @@ def declare(scenario: Scenario, buses: Collection[str]) -> Declaration:
             DeclaredSite(
                 name=shape.name,
                 range_mw=2.0 ** math.ceil(math.log2(span_mw)) if site.is_flexible else 0.0,
-                sizes={name: one for name, one in values.items() if isinstance(one, int)},
-                arrays={name: one.astype(np.int64).tolist() for name, one in arrays.items()},
+                sizes={name: value for name, value in values.items() if isinstance(value, int)},
+                arrays={name: value.astype(np.int64).tolist() for name, value in arrays.items()},
             )
         )
     return Declaration(tuple(sites))
@@ -95,7 +95,7 @@ def build_register(
     sites: Sequence[DeclaredSite],
     reserve_kw: Mapping[str, float] | None = None,
 ) -> Registered:
-    """Return the register of a run; a bus without a declaration has no devices in it.
+    """Return the public parameters of a run; a bus without a declaration has no devices in them.
 
     ADMM penalties depend only on each site's range of power, so a generator with that range stands
     in for the site's devices, which the operator does not know. The network limits keep room for
@@ -106,7 +106,7 @@ def build_register(
         for site in sites
         if site.range_mw
     )
-    network, narrower = _limited(typical.network, np.array(inputs.limit_mw))
+    network, narrower = _apply_limit(typical.network, np.array(inputs.limit_mw))
     day = replace(
         moved(typical, inputs.horizon),
         network=network,
@@ -129,7 +129,7 @@ def build_register(
     return Registered(inputs.name, network.base_mva, public)
 
 
-def _limited(network: Network, limit_mw: Floats) -> tuple[Network, Floats]:
+def _apply_limit(network: Network, limit_mw: Floats) -> tuple[Network, Floats]:
     """Return the network, and what the limit takes off its ratings, (bus, interval), per-unit."""
     narrower = np.zeros((len(network.buses), len(limit_mw)))
     if np.isinf(limit_mw).all():
@@ -138,7 +138,7 @@ def _limited(network: Network, limit_mw: Floats) -> tuple[Network, Floats]:
     rating = feeder.rating_mva
     if math.isinf(rating):
         rating = 100.0 * (float(limit_mw[np.isfinite(limit_mw)].max()) or network.base_mva)
-    bus = [one.name for one in network.buses].index(feeder.child)
+    bus = [value.name for value in network.buses].index(feeder.child)
     narrower[bus] = np.maximum(rating - limit_mw, 0.0) / network.base_mva
     rated = replace(feeder, rating_mva=rating)
     branches = tuple(rated if branch is feeder else branch for branch in network.branches)

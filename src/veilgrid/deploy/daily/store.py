@@ -60,15 +60,15 @@ def announced_deployment(settings: Settings, inputs: DayInputs) -> DeploymentFil
     if trusted(announced) != trusted(settings.deployment):
         raise SetupError(
             f"the operator announces other parties or rules than {settings.deployment_path}; "
-            "if you agree with them, take in a new bundle with `veilgrid join`"
+            "if you agree with them, install a new bundle with `veilgrid join`"
         )
     return announced
 
 
 def settings_under(settings: Settings, turn: Turn, bulletin: Bulletin) -> Settings:
-    """Return the settings of a run, with the bulletin's membership and register.
+    """Return the settings of a run, with the bulletin's membership and public parameters.
 
-    The session name is a digest of the membership file, which names the register's digest. So
+    The session name is a digest of the membership file, which names the parameters' digest. So
     processes to which the operator has sent different bulletins do not talk to each other.
     """
     announced_deployment(settings, bulletin.inputs)
@@ -83,7 +83,7 @@ def settings_under(settings: Settings, turn: Turn, bulletin: Bulletin) -> Settin
     _write(path.with_name(REGISTER), bulletin.register)
     _write(path, text.encode())
     deployment = read_deployment(path)
-    me = next(one for one in deployment.process if one.node == settings.me.node)
+    me = next(entry for entry in deployment.process if entry.node == settings.me.node)
     return replace(settings, me=me, deployment=deployment, deployment_path=path, turn=turn)
 
 

@@ -13,7 +13,7 @@ from typing import Final
 
 from veilgrid.deploy.daily.bulletin import Request, Response, sign_message, verify_message
 from veilgrid.deploy.http_client import connection_problem
-from veilgrid.deploy.invitations import SENDER_PREFIX, MemberInvitation
+from veilgrid.deploy.members.invitations import SENDER_PREFIX, MemberInvitation
 from veilgrid.deploy.settings import Settings
 from veilgrid.errors import SetupError, Unreachable, VeilgridError
 from veilgrid.pki import identity_of, trusting
@@ -34,7 +34,7 @@ def call_operator(settings: Settings, request: Request) -> Response:
     Unreachable
         There is no valid response.
     """
-    operator = next(one for one in settings.deployment.process if one.role == "operator")
+    operator = next(entry for entry in settings.deployment.process if entry.role == "operator")
     message = sign_message(request, settings.me.node, settings.signer())
     address = operator.host, settings.deployment.bulletin_port
     keys = {operator.node: operator.verify_key}

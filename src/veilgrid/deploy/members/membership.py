@@ -22,16 +22,16 @@ from veilgrid.deploy.enrolment import (
     read_request,
     write_bundles,
 )
-from veilgrid.deploy.invitations import (
+from veilgrid.deploy.folder_files import PORT_MAX, STATUS_PORT, entry_text, node_text
+from veilgrid.deploy.keys import KeyFolder
+from veilgrid.deploy.member_data import DATA, write_template
+from veilgrid.deploy.members.invitations import (
     IssuedInvitation,
     MemberInvitation,
     load_issued,
     save_issued,
 )
-from veilgrid.deploy.keys import KeyFolder
-from veilgrid.deploy.member_data import DATA, write_template
 from veilgrid.deploy.next_day import PUBLIC
-from veilgrid.deploy.scaffold import PORT_MAX, STATUS_PORT, entry_text, node_text
 from veilgrid.deploy.settings import (
     DEPLOYMENT,
     FORMAT,

@@ -5,7 +5,7 @@ from pathlib import Path
 from veilgrid.deploy.daily.bulletin import Request
 from veilgrid.deploy.daily.transport import call_with_invitation
 from veilgrid.deploy.enrolment import REQUEST, install_bundle, make_request
-from veilgrid.deploy.invitations import MemberInvitation
+from veilgrid.deploy.members.invitations import MemberInvitation
 from veilgrid.deploy.settings import DEPLOYMENT, ProcessEntry, read_deployment
 from veilgrid.errors import Finding, InputError, Unreachable
 

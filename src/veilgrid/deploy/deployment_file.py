@@ -1,0 +1,362 @@
+"""The membership file, ``deployment.toml``: its format and its validation [deploy 2]."""
+
+import re
+from collections import Counter
+from collections.abc import Iterator, Sequence
+from pathlib import Path
+from typing import Final, Literal, TypeVar
+
+import msgspec
+
+from veilgrid.config import load
+from veilgrid.deploy import gate_closure
+from veilgrid.errors import ConfigError, Finding, SetupError
+
+Role = Literal["coordinator", "operator", "party", "site", "validator", "worker"]
+ROLES: Final[tuple[Role, ...]] = (
+    *("coordinator", "operator", "party"),
+    *("site", "validator", "worker"),
+)
+SCHEMES: Final = ("masked", "sealed")
+"""The values of ``scheme`` in a deployment that plans days."""
+COMMITTEE: Final = "committee"
+"""The value of ``scheme`` in a deployment that computes statistics instead of plans."""
+MPC_SCHEMES: Final = ("sealed", COMMITTEE)
+"""The values that have public parameters, listed here so that no numerical library is loaded."""
+Ledger = Literal["embedded", "cometbft"]
+LEDGERS: Final[tuple[Ledger, ...]] = ("embedded", "cometbft")
+ENGINE_PORT: Final = 500
+"""Offset of a validator's CometBFT port from its own port."""
+BULLETIN_PORT: Final = 250
+"""Default offset of the bulletin port from the operator's own port."""
+SERVICE_OFFSET: Final = 750
+"""Default offset of a process's port for live sums and billing from its port for planning."""
+GROUP_SIZE_MIN: Final = 3
+FORMAT: Final = 1
+DEPLOYMENT: Final = "deployment.toml"
+INPUTS: Final = "inputs.toml"
+POLICY: Final = "attestation.toml"
+VALIDATORS_MIN: Final = 4
+PARTIES_MIN: Final = 3
+PARTIES_MAX: Final = 7
+PATIENCE_S: Final = 60.0
+_NODE: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,63}")
+_HEX_KEY: Final = re.compile(r"[0-9a-f]{64}")
+
+T = TypeVar("T", bound=msgspec.Struct)
+
+
+class ProcessEntry(msgspec.Struct, frozen=True, kw_only=True):
+    """The public description of one process.
+
+    Attributes
+    ----------
+    port
+        The port on which it listens; None for a process that only dials out.
+    verify_key : 64 hexadecimal digits
+        Its public signing key.
+    buses
+        For a site process: the sites that it runs.
+    source_port
+        For a coordinator: the port to which sources connect.
+    """
+
+    node: str
+    role: Role
+    verify_key: str
+    host: str = "127.0.0.1"
+    port: int | None = None
+    buses: tuple[str, ...] = ()
+    source_port: int | None = None
+
+
+class DeploymentFile(msgspec.Struct, frozen=True, kw_only=True):
+    """The membership file, ``deployment.toml``.
+
+    Attributes
+    ----------
+    scenario
+        A bundled day, or a folder relative to this file. It is unused if ``register`` is set.
+        A committee has none.
+    closes
+        The local time of the daily gate closure, such as 12:00. If empty, one day is planned.
+    zone
+        The time zone of local times, such as Europe/Berlin.
+    replans
+        Local times at which the rest of the day is planned again, from what has been measured.
+    deviation_price
+        The price of each MWh by which a site's meter differs from its plan.
+    register
+        The file with the public parameters of a sealed day or the queries of a committee, relative
+        to this one. If empty, every process reads the whole scenario.
+    register_sha256
+        The hash of that file, in hexadecimal.
+    bulletin_port
+        Port on the operator's host that distributes each day's inputs and renews certificates; 0
+        if every day is planned with the same parameters.
+    ledger
+        The consensus engine of the validators: their own replicas, or a CometBFT beside each.
+    degree
+        The degree of the secret sharing: this many parties together learn nothing.
+    degree_min
+        Allows a committee that has lost parties to continue at a lower degree, down to this one.
+        Without it the degree is never lowered.
+    run
+        The number of the run. Everybody raises it to plan the same day again.
+    attested
+        Whether processes present evidence [attestation 8]: sites, workers and validators of a masked
+        day; parties, sites and validators of a sealed one.
+    patience_s
+        The timeout of the parties for sites and for each other; three times as long for a lost
+        party. It must be longer than a process takes to restart.
+    service_offset
+        The operator and the parties serve live sums and billing this far above their own ports; 0
+        turns both off.
+    min_group_size
+        No sum over fewer site processes is revealed.
+    member_power_max_kw
+        The largest import or export for each bus that a member may put into a sum.
+    absent_reserve_kw
+        The import or export for which the network limits keep room at each bus that is left out.
+    risk
+        The accepted share of intervals that break a network limit; 0 turns operating envelopes off.
+    community_price, network_fee, membership_fee, vat_percent, sharing_key, currency
+        The billing rules, written as the options of ``veilgrid bill``.
+    billing_period, billing_wait_hours
+        What one bill covers, and how long after its end it waits for missing readings.
+    changing_sources
+        Whether a committee's parties accept the sources that the coordinator adds and removes.
+    hosted_members
+        The buses of the operator's own site processes that are billed.
+    """
+
+    format: int
+    name: str
+    scenario: str = ""
+    scheme: str = "masked"
+    ledger: Ledger = "embedded"
+    degree: int | None = None
+    degree_min: int | None = None
+    run: int = 1
+    attested: bool = False
+    patience_s: float = PATIENCE_S
+    closes: str = ""
+    zone: str = "UTC"
+    replans: tuple[str, ...] = ()
+    deviation_price: float = 0.0
+    register: str = ""
+    register_sha256: str = ""
+    bulletin_port: int = 0
+    service_offset: int = 0
+    min_group_size: int = GROUP_SIZE_MIN
+    member_power_max_kw: float = 1000.0
+    absent_reserve_kw: float = 5.0
+    risk: float = 0.0
+    community_price: str = ""
+    network_fee: str = ""
+    membership_fee: str = ""
+    vat_percent: float = 0.0
+    sharing_key: Literal["pro-rata", "static", "hybrid", "repeated"] = "pro-rata"
+    currency: str = ""
+    billing_period: Literal["month", "week", "day"] = "month"
+    billing_wait_hours: float = 48.0
+    hosted_members: tuple[str, ...] = ()
+    changing_sources: bool = False
+    process: tuple[ProcessEntry, ...]
+
+
+def read_deployment(path: Path) -> DeploymentFile:
+    """Read ``deployment.toml``.
+
+    Raises
+    ------
+    ConfigError
+        Lists all errors.
+    """
+    deployment = read_toml(path, DeploymentFile)
+    findings = list(_check_deployment(deployment, str(path)))
+    if findings:
+        raise ConfigError(findings)
+    return deployment
+
+
+def parties_needed(deployment: DeploymentFile) -> int:
+    """Return how many parties must be connected before a sealed day starts."""
+    count = sum(entry.role == "party" for entry in deployment.process)
+    is_four = count == 4 and deployment.degree in (None, 1)  # Any three of them can compute.
+    return count - is_four
+
+
+def count_findings(counts: dict[str, int], where: str) -> Iterator[Finding]:
+    """Yield the errors in the number of processes of each role."""
+    validators, parties = counts.get("validator", 0), counts.get("party", 0)
+    if validators and (validators < VALIDATORS_MIN or validators % 3 != 1):
+        problem = f"{validators} validators; 3f + 1 are needed to tolerate f Byzantine faults"
+        nearest = max(VALIDATORS_MIN, validators // 3 * 3 + 1)
+        yield Finding(where, problem, f"take {nearest}, or 0")
+    if parties and not PARTIES_MIN <= parties <= PARTIES_MAX:
+        problem = f"{parties} parties; secure computation takes {PARTIES_MIN} to {PARTIES_MAX}"
+        yield Finding(where, problem, f"take {PARTIES_MIN}, or 0")
+    if not counts.get("site"):
+        yield Finding(where, "no process runs sites", "take at least 1")
+    operators = counts.get("operator", 0)
+    if operators > 1 or (validators and not operators):
+        yield Finding(where, f"{operators} operators", "one process opens and closes the day")
+
+
+def engine_findings(processes: Sequence[ProcessEntry], where: str) -> Iterator[Finding]:
+    """Yield the errors that keep the validators from running a CometBFT each."""
+    validators = [entry for entry in processes if entry.role == "validator"]
+    if not validators:
+        yield Finding(where, "is cometbft, but there are no validators", f"take {VALIDATORS_MIN}")
+    taken = {(entry.host, entry.port) for entry in processes}
+    for entry in validators:
+        port = (entry.port or 0) + ENGINE_PORT
+        if entry.port is None or port > 65535 or (entry.host, port) in taken:
+            problem = f"the CometBFT of {entry.node} has no port"
+            yield Finding(where, problem, f"keep the port free that is {ENGINE_PORT} above its own")
+
+
+def committee_findings(counts: dict[str, int], where: str) -> Iterator[Finding]:
+    """Yield the errors in the number of a committee's processes of each role."""
+    parties, coordinators = counts.get("party", 0), counts.get("coordinator", 0)
+    if not PARTIES_MIN <= parties <= PARTIES_MAX:
+        problem = f"{parties} parties; a committee has {PARTIES_MIN} to {PARTIES_MAX}"
+        yield Finding(where, problem, f"take {PARTIES_MIN}")
+    if coordinators != 1:
+        yield Finding(where, f"{coordinators} coordinators", "one process calls the rounds")
+    for role in counts.keys() - {"party", "coordinator"}:
+        yield Finding(where, f"a committee has nothing to do for role {role}", "remove it")
+
+
+def _check_deployment(deployment: DeploymentFile, where: str) -> Iterator[Finding]:
+    if deployment.format != FORMAT:
+        yield format_finding(where, deployment.format)
+    yield from _check_processes(deployment, where)
+    counts = dict(Counter(str(entry.role) for entry in deployment.process))
+    if deployment.scheme == COMMITTEE:
+        yield from committee_findings(counts, where)
+    else:
+        yield from count_findings(counts, where)
+        if not deployment.scenario:
+            yield Finding(f"{where}, key scenario", "is missing")
+    yield from _check_register(deployment, where)
+    if deployment.ledger == "cometbft":
+        yield from engine_findings(deployment.process, f"{where}, key ledger")
+    yield from gate_closure.findings(deployment, where)
+    can_publish = deployment.closes and deployment.register and counts.get("operator")
+    if deployment.bulletin_port and not (can_publish and 0 < deployment.bulletin_port < 65_536):
+        problem = "must be a port, and needs closes, a register and an operator"
+        yield Finding(f"{where}, key bulletin_port", problem)
+    if not 1 <= deployment.patience_s <= 3600:
+        problem = f"is {deployment.patience_s:g}"
+        yield Finding(f"{where}, key patience_s", problem, "1 … 3600 seconds")
+    yield from _check_degree(deployment, counts.get("party", 0), where)
+    if not 0 <= deployment.absent_reserve_kw <= 100_000:
+        problem = f"is {deployment.absent_reserve_kw:g}"
+        yield Finding(f"{where}, key absent_reserve_kw", problem, "give 0 to 100000")
+    if deployment.risk and not deployment.service_offset:
+        yield Finding(f"{where}, key risk", "needs live control", "set service_offset")
+    if deployment.service_offset:
+        yield from _check_services(deployment, counts.get("party", 0), where)
+
+
+def _check_services(deployment: DeploymentFile, parties: int, where: str) -> Iterator[Finding]:
+    here, offset = f"{where}, key service_offset", deployment.service_offset
+    if not (deployment.bulletin_port and deployment.community_price):
+        yield Finding(here, "needs bulletin_port and community_price")
+    if (deployment.degree or 0) > (parties - 1) // 2:
+        yield Finding(here, "needs a degree below half of the number of parties")
+    taken = {(entry.host, entry.port) for entry in deployment.process}
+    for entry in deployment.process:
+        port = (entry.port or 0) + offset
+        is_free = 0 < port < 65_536 and (entry.host, port) not in taken
+        if entry.role in ("operator", "party") and not (entry.port and is_free):
+            yield Finding(here, f"gives {entry.node} no free port", "choose another offset")
+    if deployment.min_group_size < GROUP_SIZE_MIN:
+        advice = f"give {GROUP_SIZE_MIN} or more: of two, each would learn the other's input"
+        yield Finding(f"{where}, key min_group_size", f"is {deployment.min_group_size}", advice)
+    if not 1 <= deployment.member_power_max_kw <= 100_000:
+        problem = f"is {deployment.member_power_max_kw:g}"
+        yield Finding(f"{where}, key member_power_max_kw", problem, "give 1 to 100000")
+    if not 0 <= deployment.risk < 0.5:
+        advice = "0.01 stands for 1 % of the intervals, and 0 turns operating envelopes off"
+        yield Finding(f"{where}, key risk", f"is {deployment.risk:g}", advice)
+    if not (deployment.vat_percent == 0 or 1 <= deployment.vat_percent <= 100):
+        advice = "give a percentage from 1 to 100, or 0"
+        yield Finding(f"{where}, key vat_percent", f"is {deployment.vat_percent:g}", advice)
+    if not 0 <= deployment.billing_wait_hours <= 720:
+        problem = f"is {deployment.billing_wait_hours:g}"
+        yield Finding(f"{where}, key billing_wait_hours", problem, "give 0 to 720")
+
+
+def _check_degree(deployment: DeploymentFile, parties: int, where: str) -> Iterator[Finding]:
+    degree_max, advice = max(parties - 2, 0), "parties - 2, so that wrong shares are detected"
+    if deployment.scheme == COMMITTEE:
+        degree_max, advice = (parties - 1) // 2, "less than half of the parties"
+    if deployment.degree is not None and not 1 <= deployment.degree <= degree_max:
+        problem = f"is {deployment.degree} with {parties} parties"
+        yield Finding(f"{where}, key degree", problem, f"1 … {advice}")
+    degree, lowest = deployment.degree or degree_max, deployment.degree_min
+    if lowest is not None and (deployment.scheme != COMMITTEE or not 1 <= lowest <= degree):
+        remedy = f"only a committee can lower its degree, to a value from 1 to {degree}"
+        yield Finding(f"{where}, key degree_min", f"is {lowest}", remedy)
+
+
+def _check_processes(deployment: DeploymentFile, where: str) -> Iterator[Finding]:
+    seen: set[str] = set()
+    addresses: set[tuple[str, int]] = set()
+    buses: set[str] = set()
+    for number, entry in enumerate(deployment.process, 1):
+        here = f"{where}, process {number}"
+        if not _NODE.fullmatch(entry.node):
+            problem = f"is {entry.node[:70]!r}"
+            advice = "1 to 64 letters, digits, '.', '_', '-'; first a letter or digit"
+            yield Finding(f"{here}, key node", problem, advice)
+        if entry.node in seen:
+            yield Finding(f"{here}, key node", f"{entry.node} stands there twice")
+        if not _HEX_KEY.fullmatch(entry.verify_key):
+            advice = "`veilgrid key show` prints it"
+            yield Finding(f"{here}, key verify_key", "is not 64 hexadecimal digits", advice)
+        if entry.port is not None and not 0 < entry.port < 65536:
+            yield Finding(f"{here}, key port", f"is {entry.port}, must be in 1 … 65535")
+        elif entry.port is not None and (entry.host, entry.port) in addresses:
+            yield Finding(f"{here}, key port", f"{entry.host}:{entry.port} is taken already")
+        if entry.buses and entry.role != "site":
+            yield Finding(f"{here}, key buses", f"stands at a {entry.role}; only sites have buses")
+        for bus in buses & set(entry.buses):
+            yield Finding(f"{here}, key buses", f"bus {bus} belongs to another process already")
+        seen.add(entry.node)
+        buses |= set(entry.buses)
+        if entry.port is not None:
+            addresses.add((entry.host, entry.port))
+
+
+def _check_register(deployment: DeploymentFile, where: str) -> Iterator[Finding]:
+    if not deployment.register:
+        if deployment.scheme == COMMITTEE:
+            yield Finding(
+                f"{where}, key register", "is missing", "it names the file with the queries"
+            )
+        return
+    if deployment.scheme not in MPC_SCHEMES:
+        problem = f"is for sealed days and committees, scheme is {deployment.scheme!r}"
+        yield Finding(f"{where}, key register", problem, "remove it")
+    if not _HEX_KEY.fullmatch(deployment.register_sha256):
+        advice = "`sha256sum` of the register prints it"
+        yield Finding(f"{where}, key register_sha256", "is not 64 hexadecimal digits", advice)
+
+
+def format_finding(where: str, number: int) -> Finding:
+    problem = f"is {number}; this version of veilgrid reads {FORMAT}"
+    return Finding(f"{where}, key format", problem, "create the folder again with `veilgrid init`")
+
+
+def read_toml(path: Path, kind: type[T]) -> T:
+    try:
+        text = path.read_text(encoding="utf-8")
+    except OSError as error:
+        raise SetupError(f"{path} cannot be read ({error.strerror})") from None
+    except UnicodeDecodeError:
+        raise ConfigError([Finding(str(path), "is not UTF-8 text")]) from None
+    return load(text, kind, str(path))

@@ -1,0 +1,135 @@
+"""The text of the files in a deployment folder, and the atomic creation of such a folder."""
+
+import json
+from collections.abc import Callable, Sequence
+from pathlib import Path
+from typing import Final, TypeVar
+
+from veilgrid.deploy.settings import FORMAT, NodeFile, ProcessEntry
+from veilgrid.errors import SetupError
+from veilgrid.files import PRIVATE_FOLDER, atomic_folder, write_file
+
+PORT_MAX: Final = 65_535
+STATUS_PORT: Final = 1000
+"""The offset of a process's port for health and metrics from its own port."""
+
+T = TypeVar("T")
+
+
+def create_folder(folder: Path, fill: Callable[[Path, Path], T]) -> T:
+    """Write a new folder completely or not at all, and return the result of ``fill``.
+
+    ``fill`` receives the temporary folder to write to, and the folder's final location.
+
+    Raises
+    ------
+    SetupError
+        The folder exists and is not empty, or cannot be written.
+    """
+    target = folder.absolute()
+    if target.exists() and (not target.is_dir() or any(target.iterdir())):
+        raise SetupError(f"{target} exists already; remove it or choose another folder")
+    try:
+        with atomic_folder(target, mode=PRIVATE_FOLDER) as temporary:
+            return fill(temporary, target)
+    except OSError as error:
+        raise SetupError(f"{target} cannot be written: {error.strerror or error}") from error
+
+
+def write_new(path: Path, text: str) -> None:
+    """Write a file that does not exist yet, creating its folder if necessary."""
+    path.parent.mkdir(parents=True, exist_ok=True)
+    write_file(path, text, mode=0o644, overwrite=False)
+
+
+def toml_string(value: str) -> str:
+    """Return a text as a TOML string."""
+    return json.dumps(value, ensure_ascii=False)
+
+
+def entry_text(entry: ProcessEntry) -> str:
+    """Return a process's entry in the membership file."""
+    lines = [
+        "[[process]]",
+        f"node = {toml_string(entry.node)}",
+        f"role = {toml_string(entry.role)}",
+    ]
+    if entry.port is not None:
+        lines += [f"host = {toml_string(entry.host)}", f"port = {entry.port}"]
+    lines.append(f"verify_key = {toml_string(entry.verify_key)}")
+    if entry.buses:
+        lines.append(f"buses = {json.dumps(entry.buses, ensure_ascii=False)}")
+    if entry.source_port is not None:
+        lines.append(f"source_port = {entry.source_port}")
+    return "\n".join(lines) + "\n"
+
+
+def node_text(file: NodeFile) -> str:
+    """Return the contents of ``nodes/NODE.toml``."""
+    lines = [
+        "# The settings of one process. Paths are relative to this file; see docs/deploy.md.",
+        f"format = {FORMAT}",
+    ]
+    texts = ("node", "deployment", "keys", "state", "data", "attestation", "listen_host", "status")
+    lines += [f"{key} = {toml_string(getattr(file, key))}" for key in texts if getattr(file, key)]
+    if file.software_root:
+        lines.append(f"software_root = {toml_string(file.software_root)}  # not hardware")
+        lines.append(f"sealed = {'true' if file.sealed else 'false'}")
+    return "\n".join(lines) + "\n"
+
+
+def readme_text(
+    name: str, scenario: str, processes: Sequence[ProcessEntry], *, has_private_data: bool
+) -> str:
+    """Return the README of a new deployment folder."""
+    rows = "\n".join(
+        f"| {entry.node} | {entry.role} "
+        f"| {f'{entry.host}:{entry.port}' if entry.port else 'dials only'} "
+        f"| {len(entry.buses) or ''} |"
+        for entry in processes
+    )
+    return f"""# Deployment {name}
+
+Scenario: {scenario}.
+
+| process | role | address | sites |
+|---|---|---|---|
+{rows}
+
+## Files
+
+- `deployment.toml` lists the members. It is the same on every host.
+- `nodes/NODE.toml` holds the settings of one process and belongs on its host.
+- `keys/` holds keys and certificates. Each host gets only the files of its own processes, `NODE.*`,
+  and `software.root` if `deployment.toml` says `attested = true`.
+- `authority/` signs and renews certificates. It belongs on the operator's host only.
+- `attestation.toml` is the policy against which the evidence of other processes is checked.
+- `state/` holds encrypted journals and audit logs. The processes create it when they start.
+{_PRIVATE_DATA if has_private_data else _SHARED_DATA}
+## Next steps
+
+1. `veilgrid up .` starts all processes whose keys are here. `veilgrid node nodes/NODE.toml` starts
+   a single one. `veilgrid.service` and `compose.yaml` do the same for systemd and Compose.
+2. `bundles/` holds a file for each organisation that made its own keys, which it installs with
+   `veilgrid join DIR FILE`.
+3. In a deployment that plans every day, `veilgrid member invite . BUS` invites a member. Otherwise,
+   `veilgrid init . --next-day --scenario SCENARIO` writes the next day.
+4. `veilgrid key show .` checks every key and certificate. Certificates renew themselves while
+   `authority/ca.key` is here, and `veilgrid key rotate .` generates new keys.
+
+The certificate authority here is meant for development and small deployments: whoever has its key
+can issue a certificate for any name. Attestation by software, if the policy accepts it, is
+**not hardware** and proves nothing about a machine.
+"""
+
+
+_SHARED_DATA: Final = """\
+- Every process reads the whole scenario, so give it to nobody who must not see the bids.
+"""
+_PRIVATE_DATA: Final = """\
+- `register.day` holds the public parameters: the network, the tariff, and the kinds and power range
+  of the devices at each bus. Copy it to every host.
+- `sites/NODE/` is a scenario folder with the devices, forecasts, costs and loads of one process's
+  sites. **It goes to that host and nowhere else: remove the copy here.** Its owner may change every
+  number in it before gate closure.
+"""

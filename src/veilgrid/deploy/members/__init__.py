@@ -1,0 +1,1 @@
+"""Changes of membership in a running deployment: invitations, joining, leaving and new devices."""

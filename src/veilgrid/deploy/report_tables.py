@@ -1,0 +1,246 @@
+"""The two tables that hold the devices' reports of stored energy and forecasts.
+
+    states.csv      device, energy_kwh, time
+    forecasts.csv   device, time, minutes, available_kw: one row for each step of a forecast
+
+Users without a link to their devices write these tables by hand or from a program.
+"""
+
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass, field, replace
+from datetime import date, datetime, timedelta
+from pathlib import Path
+from typing import Final
+
+import numpy as np
+
+from veilgrid.errors import Finding, InputError, SetupError
+from veilgrid.files import write_file
+from veilgrid.grid.horizon import Horizon
+from veilgrid.scenario.discovery import File, concerns, found_files, may_be_input
+from veilgrid.scenario.downloads.time_columns import ALIASES, on_clock, zone_named
+from veilgrid.scenario.timestamps import parse_times, times_of
+from veilgrid.tables.reader import (
+    Finder,
+    Notes,
+    Row,
+    Table,
+    Wanted,
+    check_strangers,
+    csv_text,
+    number,
+    read_sheet,
+    table_of,
+    told_once,
+)
+
+STATES: Final = "states.csv"
+FORECASTS: Final = "forecasts.csv"
+ENERGY: Final = "energy.csv"
+"""The name that the table of states has in a deployment's folder for one day."""
+
+
+@dataclass(frozen=True, slots=True)
+class DeviceState:
+    """The energy that a device has stored, and when it was measured (ISO 8601, or empty)."""
+
+    energy_mwh: float
+    time: str = ""
+
+
+@dataclass(frozen=True, slots=True)
+class Step:
+    """The power that a device can feed in for some minutes from ``time`` on."""
+
+    time: str
+    minutes: float
+    available_mw: float
+
+
+@dataclass(frozen=True, slots=True)
+class Reports:
+    """The latest reports by device, and the warnings from reading them."""
+
+    states: Mapping[str, DeviceState] = field(default_factory=dict)
+    forecasts: Mapping[str, Sequence[Step]] = field(default_factory=dict)
+    remarks: Sequence[Finding] = field(default=(), compare=False)
+
+
+def read_reports(folder: Path, horizon: Horizon | None = None) -> Reports:
+    """Read both tables of a folder; either may be absent.
+
+    Times without an offset are read on the clock of ``horizon``, and rejected without one.
+
+    Raises
+    ------
+    InputError
+        With every error of both tables.
+    """
+    notes = Notes()
+    tables = [table_in(folder, name, notes) for name in (STATES, FORECASTS)]
+    return parse_reports(tables[0], tables[1], horizon, notes)
+
+
+def report_files(path: Path) -> dict[str, bytes]:
+    """Return the contents of a file of reports, or of all tables in a folder.
+
+    Raises
+    ------
+    InputError
+        A file cannot be read.
+    """
+    try:
+        paths = sorted(path.iterdir()) if path.is_dir() else [path]
+        return {p.name: p.read_bytes() for p in paths if p.is_file() and may_be_input(p.name)}
+    except OSError as error:
+        problem = f"cannot be read: {error.strerror or error}"
+        raise InputError([Finding(str(error.filename or path), problem)]) from error
+
+
+def parse_reports(
+    states_file: File | None, forecasts_file: File | None, horizon: Horizon | None, notes: Notes
+) -> Reports:
+    """Parse both tables; either may be None."""
+    states = read_states(states_file, notes, horizon)
+    forecasts: dict[str, list[Step]] = {}
+    units = {"available_mw": forecasts_file.unit} if forecasts_file and forecasts_file.unit else {}
+    schema = Wanted(required=("device", "time", "minutes", "available_mw"), written=units)
+    for table, row, time in _rows(forecasts_file, schema, horizon, notes):
+        minutes, power = (_number(table, row, name, notes) for name in schema.required[2:])
+        if minutes == 0.0:
+            notes.fault(table.at(row.line, "minutes"), "is 0, must be > 0")
+        forecasts.setdefault(row.cells["device"], []).append(Step(time, minutes, power))
+    if notes.findings:
+        raise InputError(told_once(notes.findings))
+    return Reports(states, forecasts, told_once(notes.remarks))
+
+
+def read_states(
+    file: File | None, notes: Notes, horizon: Horizon | None = None
+) -> dict[str, DeviceState]:
+    """Read a table of stored energy. Of several rows for one device, the latest is used."""
+    units = {"energy_mwh": file.unit} if file and file.unit else {}
+    schema = Wanted(required=("device", "energy_mwh"), optional=("time",), written=units)
+    states: dict[str, DeviceState] = {}
+    lines: dict[str, int] = {}
+    for table, row, time in _rows(file, schema, horizon, notes):
+        name, state = (
+            row.cells["device"],
+            DeviceState(_number(table, row, "energy_mwh", notes), time),
+        )
+        other = states.get(name)
+        is_older = (
+            other
+            and other.time
+            and time
+            and datetime.fromisoformat(time) < datetime.fromisoformat(other.time)
+        )
+        if other:
+            used = lines[name] if is_older else row.line
+            problem = f"{name} is also in row {lines[name]}; the later report, row {used}, is used"
+            notes.remark(table.at(row.line, "device"), problem)
+        if not is_older:
+            states[name], lines[name] = state, row.line
+    return states
+
+
+def table_in(folder: Path, name: str, notes: Notes) -> File | None:
+    """Return the file of a folder that holds a table, however it is named and saved."""
+    files = {}
+    for path in folder.glob("[!.~]*"):
+        try:
+            if concerns(path.name, (name,)):
+                files[path.name] = path.read_bytes()
+        except OSError as error:
+            notes.fault(path.name, f"cannot be read: {error.strerror}")
+    return found_files(files, (name,), notes).get(name)
+
+
+def _rows(
+    file: File | None, schema: Wanted, horizon: Horizon | None, notes: Notes
+) -> Iterator[tuple[Table, Row, str]]:
+    """Yield each row with its time in ISO 8601, or with nothing if an optional time is absent."""
+    sheet = read_sheet(file.name, file.data, Finder(schema), notes) if file else None
+    if file is None or sheet is None:
+        return
+    header = sheet.rows[Finder(schema).header_row(sheet.rows)[0]][1]
+    zones = {label: zone for label in header if (zone := zone_named(label))}
+    finder = Finder(replace(schema, also={"time": (*ALIASES["time"], *zones)}))
+    table = table_of(file.name, sheet, finder, notes)
+    if table is None:
+        return
+    check_strangers(table, (*schema.required, *schema.optional), notes)
+    clock = horizon and on_clock(horizon, next(iter(zones.values()), None))
+    groups: dict[str, list[Row]] = {}
+    for row in table.rows:
+        groups.setdefault(row.cells["device"], []).append(row)
+    times: dict[int, str] = {}
+    time_notes = Notes()
+    for rows in groups.values():
+        dated = [row for row in rows if row.cells.get("time") or "time" in schema.required]
+        times |= _times(table, dated, clock, time_notes)
+    for row in table.rows:
+        yield table, row, times.get(row.line, "")
+    notes.findings += time_notes.findings
+
+
+def _times(
+    table: Table, rows: Sequence[Row], horizon: Horizon | None, notes: Notes
+) -> dict[int, str]:
+    """Return the readable times of one device's rows by row number, and report the others."""
+    texts = [row.cells["time"] for row in rows]
+    if horizon is None:
+        times = {}
+        for row, text in zip(rows, texts, strict=True):
+            first, second = times_of(text, date.min)
+            if first is not None and first == second and first.tzinfo and first.year > 1:
+                times[row.line] = first.isoformat()
+            else:
+                problem = f"is {text!r}, no time with its offset" if text else "is empty"
+                notes.fault(table.at(row.line, "time"), problem, "e.g. 2026-05-04T21:45:00+02:00")
+        return times
+    minutes, errors = parse_times(texts, horizon)
+    for error in errors:
+        notes.fault(table.at(rows[error.positions[0]].line, "time"), error.problem, error.advice)
+    return {
+        row.line: (datetime.fromisoformat(horizon.start) + timedelta(minutes=after)).isoformat()
+        for row, after in zip(rows, minutes.tolist(), strict=True)
+        if np.isfinite(after)
+    }
+
+
+def _number(table: Table, row: Row, column: str, notes: Notes) -> float:
+    value, problem = number(row.cells[column])
+    if problem or value < 0.0:
+        problem = problem or f"is {row.cells.written(column)}, must be >= 0"
+        notes.fault(table.at(row.line, column), problem)
+    return value
+
+
+def write_reports(folder: Path, reports: Reports) -> None:
+    """Write both tables, each one atomically.
+
+    Raises
+    ------
+    SetupError
+        They cannot be written.
+    """
+    states = [(name, _kilo(state.energy_mwh), state.time) for name, state in reports.states.items()]
+    steps = [
+        (name, step.time, f"{step.minutes:g}", _kilo(step.available_mw))
+        for name, series in reports.forecasts.items()
+        for step in series
+    ]
+    try:
+        folder.mkdir(parents=True, exist_ok=True)
+        write_file(
+            folder / STATES, csv_text(("device", "energy_kwh", "time"), states), durable=True
+        )
+        header = ("device", "time", "minutes", "available_kw")
+        write_file(folder / FORECASTS, csv_text(header, steps), durable=True)
+    except OSError as error:
+        raise SetupError(f"{folder} cannot be written: {error.strerror or error}") from error
+
+
+def _kilo(value: float) -> str:
+    return f"{1000.0 * value:.10g}"
