@@ -4,6 +4,7 @@ import json
 import re
 import subprocess
 import sys
+import time
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
@@ -17,6 +18,27 @@ from veilgrid.deploy.next_day import with_keys
 from veilgrid.scenario.folders import save_scenario
 
 pytestmark = pytest.mark.slow
+
+
+def plan_one_day(configs: list[Path], home: Path) -> list[int]:
+    """Run the processes until all have written their plans, and return their exit codes."""
+    processes, deadline_s = [], time.monotonic() + 600
+    with (home / "log").open("wb") as log:
+        try:
+            for config in configs:
+                command = ["-m", "veilgrid", "node", config, "--rehearse", "1", "--linger", "600"]
+                processes.append(
+                    subprocess.Popen([sys.executable, *command], stdout=log, stderr=log)
+                )
+            while len(list(home.glob("*/plans/*/*.json"))) < len(configs):
+                is_running = all(process.poll() is None for process in processes)
+                assert is_running and time.monotonic() < deadline_s, (home / "log").read_text()  # noqa: PT018
+                time.sleep(0.2)
+        finally:
+            for process in processes:
+                process.terminate()
+            codes = [process.wait(120) for process in processes]
+    return codes
 
 
 def test_a_day_is_planned_with_the_days_inputs_and_without_an_offline_member(
@@ -52,27 +74,15 @@ def test_a_day_is_planned_with_the_days_inputs_and_without_an_offline_member(
     veilgrid("key", "rotate", dso)
     for name in members:
         veilgrid("join", tmp_path / name, dso / "bundles" / f"{name}.bundle")
-    hosts = []
-    with (tmp_path / "log").open("wb") as log:
-        try:
-            for name in ("dso", "coop", "third", "fourth"):
-                command = [
-                    sys.executable,
-                    "-m",
-                    "veilgrid",
-                    "up",
-                    tmp_path / name,
-                    "--rehearse",
-                    "1",
-                ]
-                hosts.append(subprocess.Popen(command, stdout=log, stderr=subprocess.STDOUT))
-            codes = [host.wait(400) for host in hosts]
-        finally:
-            for host in hosts:
-                host.terminate()
-                host.wait(60)
+    configs = [
+        config
+        for name in ("dso", "coop", "third", "fourth")
+        for config in (tmp_path / name).glob("nodes/*.toml")
+        if (tmp_path / name / "keys" / f"{config.stem}.seed").exists()
+    ]
+    codes = plan_one_day(configs, tmp_path)
     text = (tmp_path / "log").read_text()
-    assert codes == [0] * 4, text
+    assert codes == [0] * 7, text
     assert re.search("third-party: .* offline-site is left out", text)
     plans = [json.loads(path.read_text()) for path in tmp_path.glob("*/plans/*/*site*.json")]
     assert [(plan["status"], list(plan["left_out"])) for plan in plans] == [

@@ -104,8 +104,8 @@ class DeploymentFile(msgspec.Struct, frozen=True, kw_only=True):
     run
         The number of the run. Everybody raises it to plan the same day again.
     attested
-        Whether processes present evidence [attestation 8]: sites, workers and validators of a masked
-        day; parties, sites and validators of a sealed one.
+        Whether evidence is required [attestation 8] of sites, workers and validators in a masked
+        day, and of parties, sites and validators in a sealed one.
     patience_s
         The timeout of the parties for sites and for each other; three times as long for a lost
         party. It must be longer than a process takes to restart.
