@@ -169,6 +169,7 @@ def test_a_party_takes_no_job_twice_and_none_for_a_small_group(folder: Path) -> 
     directory = Directory(read_settings(folder / "nodes" / "party-1.toml"))
     party, operator = PartyService(directory, set, lambda: 100.0), directory.operator
     job = SumJob(issued_s=101.0, plan="", length=8, parties=directory.parties, sites=(*"abc",))
+    directory.entries |= {name: replace(directory.entries["site-1"], node=name) for name in "abc"}
     for change in (
         {"sites": (*"ab",)},
         {"sites": (*"abb",)},

@@ -1,6 +1,6 @@
 """The members and prices of recent days, from the bulletins that a process has stored."""
 
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 from datetime import date
 from typing import Final, NamedTuple
 
@@ -24,8 +24,12 @@ class RecordedDay(NamedTuple):
 
 def member_buses(deployment: DeploymentFile, node: str, buses: Iterable[str]) -> list[str]:
     """Return the buses of a site process that share energy; the operator also holds vacant ones."""
-    is_hosted = node.removeprefix("site-").isdecimal()
-    return [bus for bus in buses if not is_hosted or bus in deployment.hosted_members]
+    return [bus for bus in buses if not _is_hosted(node) or bus in deployment.hosted_members]
+
+
+def _is_hosted(node: str) -> bool:
+    """Return whether the operator runs a site process and holds its keys."""
+    return node.removeprefix("site-").isdecimal()
 
 
 class Directory:
@@ -94,6 +98,24 @@ class Directory:
     def is_site(self, node: str) -> bool:
         """Return whether a process is or recently was a site process."""
         return node in self.entries and self.entries[node].role == "site"
+
+    def current_sites(self) -> set[str]:
+        """Return the site processes of the last two recorded days: today and tomorrow."""
+        days = [self.days[day].sites for day in sorted(self.days)[-2:]]
+        entries = [entry for day in days for entry in day] or self.entries.values()
+        return {entry.node for entry in entries if entry.role == "site"}
+
+    def group_size_min(self, sites: Collection[str]) -> int:
+        """Return how many of these names must contribute before their sum may be revealed.
+
+        The operator knows the inputs of its own processes, and could subtract them. They therefore
+        do not hide a member with its own keys, and neither does a name that is no current site.
+        """
+        least = self.settings.deployment.min_group_size
+        if all(map(_is_hosted, sites)):
+            return least
+        current = self.current_sites()
+        return least + sum(_is_hosted(site) or site not in current for site in sites)
 
     def peers(self) -> list[Peer]:
         """Return the processes that this one has service links to; sites have none to sites."""

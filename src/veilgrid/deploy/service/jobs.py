@@ -43,8 +43,9 @@ _LENGTH_MAX: Final = 100_000
 class JobHost:
     """The base of the three roles. At most one job of each kind runs at a time.
 
-    Jobs have no journal. Instead a process accepts only jobs that were issued after it started and
-    after the last one of their kind, so it never enters a session twice.
+    Jobs have no journal. Instead a process accepts only jobs that are dated after its start and
+    after the last one of their kind. An operator that postdates a job can have it entered again
+    after a quick restart, but then with fresh keys and masks.
 
     Parameters
     ----------
@@ -125,7 +126,7 @@ class JobHost:
         return (
             len(set(job.parties) & set(directory.parties)) == len(job.parties)
             and len(job.parties) == 2 * directory.degree + 1
-            and len(set(job.sites)) == len(job.sites) >= self.settings.deployment.min_group_size
+            and len(set(job.sites)) == len(job.sites) >= directory.group_size_min(job.sites)
             and 0 < job.length <= _LENGTH_MAX
         )
 

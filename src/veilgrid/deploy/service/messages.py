@@ -52,6 +52,8 @@ class SiteStatus(msgspec.Struct, frozen=True, kw_only=True, tag=True):
     ----------
     is_live
         True if it has a plan and fresh meter readings.
+    missed_sum
+        The ID of the last live sum to which it contributed without getting the result.
     plans
         The length of its summand for each planning run that still lacks the day-ahead sums.
     envelopes
@@ -65,6 +67,7 @@ class SiteStatus(msgspec.Struct, frozen=True, kw_only=True, tag=True):
     """
 
     is_live: bool = False
+    missed_sum: bytes = b""
     plans: dict[str, int] = {}
     envelopes: tuple[str, ...] = ()
     readings: dict[str, float] = {}

@@ -1,6 +1,7 @@
 """The operator's part in the services: it starts the jobs and closes the billing periods."""
 
 import math
+from collections import deque
 from collections.abc import Callable, Collection
 from typing import Any, Final
 
@@ -37,14 +38,23 @@ class OperatorService(JobHost):
         self._billing = OperatorBilling(self, archive)
         self._statuses: dict[NodeId, SiteStatus] = {}
         self._live_s = -math.inf
-        self._failures = self._live_failures = 0
+        self._rotation = self._live_failures = 0
+        self._sums_of_rotation: deque[bytes] = deque(maxlen=16)
         self._waiting_s: dict[tuple[str, int], float] = {}
 
     def on_message(self, sender: NodeId, message: Any) -> list[Effect]:
         """Record the status of a site process."""
         if isinstance(message, SiteStatus) and self.directory.is_site(sender):
             self._statuses[sender] = message
+            # A party can report success to the operator and still withhold the result from sites.
+            self._change_parties(message.missed_sum)
         return []
+
+    def _change_parties(self, failed_sum: bytes) -> None:
+        """Ask other parties from now on, unless they have been changed since that sum."""
+        if failed_sum in self._sums_of_rotation:
+            self._sums_of_rotation.clear()
+            self._rotation += 1
 
     def on_tick(self) -> list[Effect]:
         """Give up sums that take too long, and start the jobs that are due."""
@@ -59,7 +69,12 @@ class OperatorService(JobHost):
         running, effects = {kind_of(job) for job, _ in self.jobs.values()}, list[Effect]()
         if "live" not in running and abs(now_s - self._live_s) >= _LIVE_PERIOD_S:
             self._live_s = now_s
-            sites = [node for node, status in self._statuses.items() if status.is_live]
+            current = self.directory.current_sites()
+            sites = [
+                node
+                for node, status in self._statuses.items()
+                if status.is_live and node in current
+            ]
             effects += self._start_sum("", SUM_COUNT, sites)
         if "day" not in running:
             effects += self._start_day_sum(now_s)
@@ -79,7 +94,8 @@ class OperatorService(JobHost):
 
     def _record_outcome(self, job: SumJob, failure: str) -> None:
         """Count a sum that has ended; ``failure`` is empty if it has finished."""
-        self._failures += bool(failure)
+        if failure:
+            self._change_parties(job_id(job))
         self.status.count_sum(is_finished=not failure)
         if job.plan:
             service = ENVELOPES if job.is_envelope else DAY_SUMS
@@ -97,7 +113,7 @@ class OperatorService(JobHost):
         present = self.connected()
         parties = [party for party in self.directory.parties if party in present]
         count = 2 * self.directory.degree + 1
-        is_wanted = len(sites) >= self.settings.deployment.min_group_size
+        is_wanted = len(sites) >= self.directory.group_size_min(sites)
         if not plan and not is_wanted:
             self.status.set_failure(LIVE_SUMS, "")
         elif not plan and len(parties) < count:
@@ -107,7 +123,7 @@ class OperatorService(JobHost):
                 self.status.set_failure(LIVE_SUMS, problem)
         if len(parties) < count or not is_wanted:
             return []
-        chosen = [parties[(self._failures + n) % len(parties)] for n in range(count)]
+        chosen = [parties[(self._rotation + n) % len(parties)] for n in range(count)]
         job = SumJob(
             issued_s=self.clock(),
             plan=plan,
@@ -116,12 +132,14 @@ class OperatorService(JobHost):
             sites=tuple(sorted(sites)),
             is_envelope=is_envelope,
         )
+        self._sums_of_rotation.append(job_id(job))
         machine = RoundCoordinator(
             self.settings.node,
             self.sum_terms(job),
             signer=self.signer,
             verify_keys=self.verify_keys(),
             gateways=sites,
+            patience_ns=round(2e9 * max(self.settings.deployment.patience_s, 45.0)),
         )
         return [*(Send(node, job) for node in (*chosen, *sites)), *self.start(job, machine)]
 

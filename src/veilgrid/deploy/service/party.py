@@ -20,6 +20,7 @@ from veilgrid.secret import SystemRandomness
 from veilgrid.tables.diagnostics import several
 
 _LIVE_INTAKE_S: Final = 1.0
+_ROUND_TIMEOUT_S: Final = 10.0
 
 
 class PartyService(JobHost):
@@ -58,7 +59,7 @@ class PartyService(JobHost):
         deployment, lengths = self.settings.deployment, dict.fromkeys(job.sites, job.length)
         bounds = {site: self.input_bound(job, site) for site in job.sites}
         if not job.is_envelope:
-            least = deployment.min_group_size
+            least = self.directory.group_size_min(job.sites)
             total = SumQuery(
                 kind="total", shape=(job.length,), min_group_size=least, input_bounds=bounds
             )
@@ -81,6 +82,8 @@ class PartyService(JobHost):
             randomness=SystemRandomness(),
             gateways=(),
             intake_ns=round(intake_s * 1e9),
+            # A party that has all inputs must outwait one that still expects some.
+            patience_ns=round(max(intake_s / 2, _ROUND_TIMEOUT_S) * 1e9),
         )
 
     def _bill_machine(self, job: BillJob) -> Machine:

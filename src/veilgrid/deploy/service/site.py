@@ -65,6 +65,7 @@ class SiteService(JobHost):
         self._status_s = self._scan_s = -math.inf
         self._complete: tuple[str, ...] = ()
         self._reported = SiteStatus()
+        self._live_sum = self._missed_sum = b""
 
     def on_tick(self) -> list[Effect]:
         """Report to the operator which jobs this process is ready for."""
@@ -81,6 +82,7 @@ class SiteService(JobHost):
         records = self._records.by_label
         status = SiteStatus(
             is_live=self._controller.live_summand() is not None,
+            missed_sum=self._missed_sum,
             plans=self._controller.unsummed_plans(),
             envelopes=self._controller.plans_without_envelopes(),
             readings=self._versions,
@@ -112,6 +114,8 @@ class SiteService(JobHost):
 
     def _on_sum(self, job: SumJob) -> list[Effect]:
         controller, terms = self._controller, self.sum_terms(job)
+        if self.settings.node not in job.sites:
+            return []
         if job.is_envelope:
             summand = controller.take_envelope_summand(job.plan)
         elif job.plan:
@@ -137,6 +141,10 @@ class SiteService(JobHost):
 
         gateway = Gateway(terms, self.directory.operator, submissions, self.verify_keys())
         effects = self.start(job, gateway)
+        if not job.plan:
+            if self._live_sum in self._pending:
+                self._missed_sum = self._live_sum
+            self._live_sum = job_id(job)
         self._pending = {key: pending for key, pending in self._pending.items() if key in self.jobs}
         self._pending[job_id(job)] = summand, {}
         return effects
