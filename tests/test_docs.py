@@ -94,7 +94,7 @@ def _commands() -> Iterator[tuple[str, click.Command]]:
 def _documented() -> dict[str, str]:
     """Sections of docs/cli.md by verb."""
     text = (ROOT / "docs" / "cli.md").read_text(encoding="utf-8")
-    parts = re.split(r"^## `veilgrid ([a-z ]+)", text, flags=re.MULTILINE)
+    parts = re.split(r"^## `veilgrid ((?:[a-z ]|\b-\b)+)", text, flags=re.MULTILINE)
     return dict(zip(parts[1::2], parts[2::2], strict=True))
 
 
