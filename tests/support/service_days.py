@@ -455,6 +455,7 @@ class Street:
         """Live through all days, up to the last bill."""
         count = self.programme.count
         self.check_plans(0)
+        self.await_renewals()
         for number in range(count):
             began = time.monotonic()
             self.run_day(number)
