@@ -19,7 +19,7 @@ from veilgrid.mpc.session.run_local import (
     round_specs,
 )
 from veilgrid.runtime.codec import Codec
-from veilgrid.runtime.supervisor.supervisor import run_machines
+from veilgrid.runtime.supervisor.in_process import run_machines
 from veilgrid.secret import Secret, SeededRandomness
 from veilgrid.signature import Signer
 

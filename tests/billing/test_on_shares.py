@@ -25,7 +25,8 @@ from veilgrid.billing.verification import verify_statement
 from veilgrid.errors import RunAborted
 from veilgrid.machine import Send
 from veilgrid.runtime.codec import Codec
-from veilgrid.runtime.supervisor.supervisor import Deployment, run_machines
+from veilgrid.runtime.supervisor.in_process import run_machines
+from veilgrid.runtime.supervisor.supervisor import Deployment
 from veilgrid.secret import Secret, SeededRandomness
 from veilgrid.signature import Signer
 

@@ -40,7 +40,7 @@ from veilgrid.runtime.simulator import (
     sweep,
     tampered,
 )
-from veilgrid.runtime.supervisor.supervisor import run_machines
+from veilgrid.runtime.supervisor.in_process import run_machines
 
 NODES = [NodeId(f"n{index}") for index in range(4)]
 LIAR, HONEST = NODES[0], NODES[1:]

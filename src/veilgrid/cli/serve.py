@@ -1,7 +1,6 @@
 """``veilgrid serve``: the dashboard and HTTP interface of a folder of results."""
 
 import json
-import os
 import secrets
 import socket
 import sys
@@ -12,6 +11,7 @@ from types import FrameType
 import click
 
 from veilgrid.errors import Finding, InputError, SetupError
+from veilgrid.files import PRIVATE_FILE, write_file
 from veilgrid.plan.schemes import SCHEMES
 from veilgrid.secret import Secret
 from veilgrid.web.app import LOOPBACK, Planning, create_app
@@ -196,9 +196,7 @@ def _read_or_create_token(file: Path) -> str:
     try:
         if not file.exists():
             token = secrets.token_urlsafe(32)
-            descriptor = os.open(file, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
-            with os.fdopen(descriptor, "w", encoding="utf-8") as new:
-                new.write(token + "\n")
+            write_file(file, token + "\n", mode=PRIVATE_FILE, overwrite=False)
             return token
         text, mode = file.read_text(encoding="utf-8").strip(), file.stat().st_mode
     except (OSError, UnicodeDecodeError) as error:

@@ -45,7 +45,6 @@ from veilgrid.runtime.supervisor.control import (
     encode,
     frame,
 )
-from veilgrid.runtime.supervisor.in_process import run_in_process, run_machines
 from veilgrid.runtime.supervisor.lifecycle import Launched, ProcessExit, Supervisor, spawn_python
 from veilgrid.runtime.supervisor.spec import ProcessResult, ProcessSpec
 from veilgrid.runtime.supervisor.wiring import Loopback, Wiring
@@ -53,15 +52,6 @@ from veilgrid.secret import Secret
 
 if TYPE_CHECKING:
     from veilgrid.pki import Authority
-
-__all__ = [
-    "Deployment",
-    "ProcessResult",
-    "ProcessSpec",
-    "run_in_process",
-    "run_machines",
-    "run_processes",
-]
 
 RESTARTS_MAX: Final = 2
 """The number of restarts of each process. Somebody waits for the result, so there is a limit."""
