@@ -5,6 +5,7 @@ import time
 from collections.abc import Iterator
 from datetime import datetime
 from pathlib import Path
+from types import SimpleNamespace
 
 import msgspec
 import numpy as np
@@ -12,10 +13,10 @@ import pytest
 
 from tests.support.community import Community, veilgrid
 from veilgrid.cli.deploy.member import member as member_commands
-from veilgrid.deploy.daily import member, operator
+from veilgrid.deploy.daily import member, operator, transport
 from veilgrid.deploy.daily.bulletin import Request, Response, sign_message, verify_message
 from veilgrid.deploy.daily.register import declare, shape_of
-from veilgrid.deploy.daily.store import settings_under
+from veilgrid.deploy.daily.store import membership_changes, settings_under
 from veilgrid.deploy.daily.transport import serving
 from veilgrid.deploy.gate_closure import Turn
 from veilgrid.deploy.maintenance import renew_certificate
@@ -115,6 +116,8 @@ def test_members_join_leave_and_add_devices_without_other_members_doing_anything
     veilgrid("leave", home / "ben", group=member_commands)
     bulletin = community.open(NEXT, ("site-1", "anna-site", "cleo-site"))
     assert bulletin.left_out == {}
+    changes = membership_changes(community.settings("anna-site"), NEXT, bulletin.inputs)
+    assert changes == (["cleo-site has joined", "ben-site has left"], [])
     for node in ("site-1", "anna-site", "cleo-site"):
         known = community.known(node, NEXT, bulletin)
     flexible = {known.buses[bus] for bus in known.public.flexible}
@@ -166,6 +169,26 @@ def test_strangers_are_rejected_and_the_operator_cannot_replace_a_party(
     inputs = msgspec.structs.replace(bulletin.inputs, directory=directory)
     with pytest.raises(SetupError, match="other parties"):
         community.known("anna-site", NEXT, msgspec.structs.replace(bulletin, inputs=inputs))
+    directory = bulletin.inputs.directory.replace(keys["ben-site"], "ab" * 32)
+    inputs = msgspec.structs.replace(bulletin.inputs, directory=directory)
+    _, (warning,) = membership_changes(community.settings("anna-site"), NEXT, inputs)
+    assert "a new signing key for ben-site" in warning
+
+
+def test_a_declared_size_cannot_replace_a_checked_array() -> None:
+    """Every party would have failed on such a shape."""
+    (site,) = declare(open_scenario("six-bus"), ["village"]).sites
+    shape = shape_of(msgspec.structs.replace(site, sizes=site.sizes | {"rows": 5}), 24)
+    assert shape.rows.tolist() == site.arrays["rows"]
+
+
+def test_a_request_that_trickles_in_is_given_up(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Every single read succeeds here, so only a deadline for the whole message ends it."""
+    clock = iter(range(0, 1000, 8))
+    monkeypatch.setattr(transport, "time", SimpleNamespace(monotonic=lambda: next(clock)))
+    link = SimpleNamespace(recv=lambda _: b"\x01")
+    with pytest.raises(TimeoutError, match="too slowly"):
+        transport._receive(link, 1 << 30, 20.0)
 
 
 @pytest.mark.parametrize(

@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 from tests.support.community import veilgrid
-from veilgrid.deploy.enrolment import install_bundle
+from veilgrid.deploy.enrolment import decode_request, install_bundle, party_keys
 from veilgrid.deploy.node.sealed_inputs import known_of
 from veilgrid.deploy.preflight import check_files
 from veilgrid.deploy.settings import read_deployment, read_settings
@@ -148,6 +148,53 @@ def test_a_damaged_bundle_is_rejected(hosts: dict[str, Path], tmp_path: Path) ->
         except SetupError:
             rejected += 1
     assert rejected > 200
+
+
+def edited_bundle(hosts: dict[str, Path], target: Path, name: str, old: str, new: str) -> Path:
+    """Return the bundle of `coop` with one text replaced, as a corrupt operator would send it."""
+    with (
+        zipfile.ZipFile(hosts["dso"] / "bundles" / "coop.bundle") as source,
+        zipfile.ZipFile(target, "w") as archive,
+    ):
+        for entry in source.namelist():
+            content = source.read(entry)
+            if entry == name:
+                assert old.encode() in content
+                content = content.replace(old.encode(), new.encode())
+            archive.writestr(entry, content)
+    return target
+
+
+def test_a_bundle_cannot_replace_a_party_unnoticed(hosts: dict[str, Path], tmp_path: Path) -> None:
+    home = shutil.copytree(hosts["coop"], tmp_path / "coop")
+    assert "parties" not in veilgrid("join", home, hosts["dso"] / "bundles" / "coop.bundle")
+    key = party_keys(home)["third-party"]
+    bundle = edited_bundle(hosts, tmp_path / "bundle", "deployment.toml", key, "ab" * 32)
+    output = veilgrid("join", home, bundle)
+    assert "warning: this bundle has changed the parties" in output
+    assert f"third-party  {'ab' * 16}  (new)" in output
+
+
+@pytest.mark.parametrize(
+    ("key", "value"), [("mqtt", '{ broker = "operator" }'), ("data", '"/mnt/operator"')]
+)
+def test_a_bundle_cannot_choose_where_a_members_data_go(
+    hosts: dict[str, Path], tmp_path: Path, key: str, value: str
+) -> None:
+    home = shutil.copytree(hosts["coop"], tmp_path / "coop")
+    name, line = "nodes/coop-party.toml", 'node = "coop-party"'
+    (home / name).unlink()
+    bundle = edited_bundle(hosts, tmp_path / "bundle", name, line, f"{key} = {value}\n{line}")
+    with pytest.raises(SetupError, match=f"sets {key} in nodes/coop-party"):
+        veilgrid("join", home, bundle)
+    assert not (home / name).exists()
+
+
+def test_a_member_cannot_pose_as_a_process_of_the_operator(hosts: dict[str, Path]) -> None:
+    """The operator's own site processes are not billed."""
+    request = (hosts["coop"] / "coop.request").read_bytes().replace(b"coop-site", b"site-7")
+    with pytest.raises(InputError, match="names a process other than coop-site"):
+        decode_request(request, "coop.request")
 
 
 def test_no_bundle_changes_a_members_data(hosts: dict[str, Path], tmp_path: Path) -> None:

@@ -20,9 +20,17 @@ from typing import Final
 
 import msgspec
 
+from veilgrid.config import load
 from veilgrid.deploy.member_data import DATA, offered_folder, write_template
 from veilgrid.deploy.next_day import QUESTION, REGISTER
-from veilgrid.deploy.settings import DEPLOYMENT, POLICY, ProcessEntry, Role, read_deployment
+from veilgrid.deploy.settings import (
+    DEPLOYMENT,
+    POLICY,
+    NodeFile,
+    ProcessEntry,
+    Role,
+    read_deployment,
+)
 from veilgrid.errors import ConfigError, Finding, InputError, SetupError
 from veilgrid.pki import check_name, is_pair, request_for, write_private, write_public
 from veilgrid.runtime.audit_log import fresh_signer, load_signer, save_signer
@@ -169,6 +177,9 @@ def decode_request(content: bytes, where: str) -> SigningRequest:
     if request.format != FORMAT:
         findings.append(Finding(where, f"has format {request.format}, not {FORMAT}", advice))
     for process in request.processes:
+        # Names such as site-7 stand for the operator's own processes, which are not billed.
+        if process.entry.node != (name := f"{request.organisation}-{process.entry.role}"):
+            findings.append(Finding(where, f"names a process other than {name}", advice))
         try:
             key, proof = bytes.fromhex(process.entry.verify_key), bytes.fromhex(process.proof)
         except ValueError:
@@ -234,6 +245,9 @@ def install_bundle(folder: Path, bundle: Path | bytes) -> list[ProcessEntry]:
         bullets = "".join(f"\n  - {problem}" for problem in problems)
         raise SetupError(f"{where} is not for {folder}:{bullets}")
     for node in nodes:
+        if not (folder / "nodes" / f"{node}.toml").exists():
+            _check_node_file(node, files[f"nodes/{node}.toml"], where)
+    for node in nodes:
         template = {
             name.rpartition("/")[2]: content
             for name, content in files.items()
@@ -248,6 +262,29 @@ def install_bundle(folder: Path, bundle: Path | bytes) -> list[ProcessEntry]:
         (folder / name).parent.mkdir(parents=True, exist_ok=True)
         write_public(folder / name, files[name])
     return [entry for entry in read_deployment(folder / DEPLOYMENT).process if entry.node in nodes]
+
+
+def _check_node_file(node: str, content: bytes, where: str) -> None:
+    """Reject a process file with which the operator would choose where a member's data go."""
+    file = load(content.decode(errors="replace"), NodeFile, f"nodes/{node}.toml in {where}")
+    default = NodeFile(format=file.format, node=node, state=f"../state/{node}")
+    keys = ("node", "deployment", "keys", "state", "attestation", "mqtt")
+    changed = [key for key in keys if getattr(file, key) != getattr(default, key)]
+    if file.data not in ("", f"../{DATA}/{node}"):
+        changed.append("data")
+    if changed:
+        raise SetupError(
+            f"{where} sets {', '.join(changed)} in nodes/{node}.toml, which only you may choose; "
+            "ask the operator for a bundle with the default values"
+        )
+
+
+def party_keys(folder: Path) -> dict[str, str]:
+    """Return the signing keys of the parties that a folder trusts; empty before it has joined."""
+    if not (folder / DEPLOYMENT).is_file():
+        return {}
+    processes = read_deployment(folder / DEPLOYMENT).process
+    return {entry.node: entry.verify_key for entry in processes if entry.role == "party"}
 
 
 def _unpack(bundle: Path | io.BytesIO, where: str) -> dict[str, bytes]:

@@ -1,18 +1,19 @@
 """``veilgrid join``: join a deployment with keys that never leave this host."""
 
+import contextlib
 import json
 from pathlib import Path
 
 import click
 
-from veilgrid.deploy.enrolment import install_bundle, make_request
+from veilgrid.deploy.enrolment import install_bundle, make_request, party_keys
 from veilgrid.deploy.member_data import kept_notices
 from veilgrid.deploy.members.invitations import decode_invitation
 from veilgrid.deploy.members.join import join_with_invitation
 from veilgrid.deploy.mqtt import broker_at
 from veilgrid.deploy.service_files import write_services
 from veilgrid.deploy.settings import ROLES, ProcessEntry, Role, read_settings
-from veilgrid.errors import Finding, InputError
+from veilgrid.errors import Finding, InputError, VeilgridError
 
 _REQUESTABLE_ROLES = tuple(role for role in ROLES if role not in ("coordinator", "site"))
 
@@ -71,6 +72,9 @@ def join(
     """
     if mqtt:
         broker_at(mqtt, None, None, None)
+    trusted: dict[str, str] = {}
+    with contextlib.suppress(VeilgridError):  # A bundle may replace a damaged membership file.
+        trusted = party_keys(folder)
     if invitation is not None:
         if bundle or roles or buses or name:
             advice = "leave out BUNDLE, --role, --bus and --name"
@@ -92,6 +96,7 @@ def join(
             click.echo(f"wrote {path}: send it to the operator (`init --request` or `member add`)")
             click.echo(f"private keys stay in {folder / 'keys'}; give them to nobody")
         return 0
+    _show_parties(trusted, party_keys(folder))
     if mqtt:
         _connect_devices(folder, [entry.node for entry in entries if entry.role == "site"], mqtt)
     write_services(folder, [entry.node for entry in entries], folder.absolute())
@@ -101,6 +106,22 @@ def join(
     from veilgrid.deploy.node.supervise import run_host
 
     return run_host(folder, (), lambda text: click.echo(text, err=True))
+
+
+def _show_parties(before: dict[str, str], after: dict[str, str]) -> None:
+    """Print the parties' key fingerprints when they are first trusted, and whenever they change."""
+    if after == before:
+        return
+    if before:
+        click.echo("warning: this bundle has changed the parties or their keys", err=True)
+    click.echo(
+        "Your data stay private only if these parties are independent. "
+        "Compare each key with what its owner sees:",
+        err=True,
+    )
+    for node, key in after.items():
+        is_changed = before and before.get(node) != key
+        click.echo(f"  {node}  {key[:32]}{'  (new)' if is_changed else ''}", err=True)
 
 
 def _report(folder: Path, entries: list[ProcessEntry], *, as_json: bool) -> None:

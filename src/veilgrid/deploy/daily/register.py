@@ -81,8 +81,14 @@ def shape_of(site: DeclaredSite, interval_count: int) -> Shape:
             entries = signs.astype(float), (intervals, columns)
             inject_p = sparse.csr_matrix(entries, shape=(interval_count, variables))
             if (np.abs(inject_p.data) == 1.0).all():
-                arrays.update(site.sizes)
-                return Shape(name=site.name, inject_p=inject_p, **arrays)
+                return Shape(
+                    name=site.name,
+                    inject_p=inject_p,
+                    row_count=rows,
+                    variable_count=variables,
+                    interval_count=interval_count,
+                    **arrays,
+                )
     except (KeyError, TypeError, OverflowError) as error:
         raise ValueError(f"the declaration of {site.name} is malformed") from error
     raise ValueError(f"the declaration of {site.name} is inconsistent")

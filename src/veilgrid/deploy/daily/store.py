@@ -65,6 +65,35 @@ def announced_deployment(settings: Settings, inputs: DayInputs) -> DeploymentFil
     return announced
 
 
+def membership_changes(
+    settings: Settings, turn: Turn, inputs: DayInputs
+) -> tuple[list[str], list[str]]:
+    """Return notices of members that joined or left since the last run, and warnings of new keys.
+
+    The operator decides who is a member. A site with a new key may be the operator's impostor,
+    whose input would then hide nobody.
+    """
+    earlier = (
+        load_record(settings, slug, Bulletin) for slug in earlier_turns(settings, turn)[::-1]
+    )
+    last = next(filter(None, earlier), None)
+    previous = settings.deployment
+    if last is not None:
+        previous = load(last.inputs.directory, DeploymentFile, f"the operator's {DEPLOYMENT}")
+    old, new = (
+        {entry.node: entry.verify_key for entry in deployment.process if entry.role == "site"}
+        for deployment in (previous, announced_deployment(settings, inputs))
+    )
+    notices = [f"{node} has joined" for node in new if node not in old]
+    notices += [f"{node} has left" for node in old if node not in new]
+    warnings = [
+        f"the operator announces a new signing key for {node}; ask its owner whether that is right"
+        for node, key in new.items()
+        if old.get(node, key) != key
+    ]
+    return notices, warnings
+
+
 def settings_under(settings: Settings, turn: Turn, bulletin: Bulletin) -> Settings:
     """Return the settings of a run, with the bulletin's membership and public parameters.
 

@@ -7,6 +7,7 @@ import contextlib
 import socket
 import socketserver
 import threading
+import time
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Final
@@ -21,6 +22,7 @@ from veilgrid.secret import Secret
 from veilgrid.signature import Signer
 
 _TIMEOUT_S: Final = 20.0
+_DOWNLOAD_S: Final = 600.0
 _REQUEST_MAX: Final = 16 << 20
 _RESPONSE_MAX: Final = 256 << 20
 _CLIENTS_MAX: Final = 256
@@ -66,7 +68,7 @@ def _exchange(
             if authority and identity_of(link.getpeercert()).node not in operator_key:
                 raise Unreachable(f"{where} has the certificate of another process")
             _send(link, message)
-            data = _receive(link, _RESPONSE_MAX)
+            data = _receive(link, _RESPONSE_MAX, _DOWNLOAD_S)
         return verify_message(data, Response, operator_key)[1]
     except (OSError, ValueError) as error:
         raise Unreachable(f"{where} {connection_problem(error)}") from None
@@ -92,7 +94,7 @@ def serving(settings: Settings, respond: Callable[[bytes], bytes]) -> Iterator[N
                 stack.callback(slots.release)
                 context = settings.credentials.open_context()  # It may have been renewed.
                 link = stack.enter_context(context.wrap_socket(self.request, server_side=True))
-                _send(link, respond(_receive(link, _REQUEST_MAX)))
+                _send(link, respond(_receive(link, _REQUEST_MAX, _TIMEOUT_S)))
 
     class Server(socketserver.ThreadingTCPServer):
         address_family = socket.AF_INET6 if ":" in settings.listen_host else socket.AF_INET
@@ -119,10 +121,21 @@ def _send(link: socket.socket, data: bytes) -> None:
     link.sendall(len(data).to_bytes(4) + data)
 
 
-def _receive(link: socket.socket, length_max: int) -> bytes:
-    with link.makefile("rb") as stream:
-        length = int.from_bytes(stream.read(4))
-        data = stream.read(length) if length <= length_max else b""
-    if not data or len(data) != length:
-        raise ConnectionError("the message is truncated or too long")
-    return data
+def _receive(link: socket.socket, length_max: int, total_s: float) -> bytes:
+    """Read one message within a total time, so that a slow sender cannot hold a connection."""
+    deadline_s = time.monotonic() + total_s
+
+    def read(count: int) -> bytes:
+        data = bytearray()
+        while len(data) < count:
+            if time.monotonic() > deadline_s:
+                raise TimeoutError("the message arrives too slowly")
+            if not (chunk := link.recv(min(count - len(data), 1 << 16))):
+                raise ConnectionError("the message is truncated")
+            data += chunk
+        return bytes(data)
+
+    length = int.from_bytes(read(4))
+    if not 0 < length <= length_max:
+        raise ConnectionError("the message is empty or too long")
+    return read(length)

@@ -16,7 +16,7 @@ from typing import Any, Final
 
 from veilgrid.deploy.daily.member import fetch_bulletin
 from veilgrid.deploy.daily.operator import BulletinService, Pause
-from veilgrid.deploy.daily.store import announced_deployment, settings_under
+from veilgrid.deploy.daily.store import announced_deployment, membership_changes, settings_under
 from veilgrid.deploy.daily.transport import serving
 from veilgrid.deploy.day_files import at_gate_closure, keep_plan, tariff_warnings
 from veilgrid.deploy.gate_closure import Turn, following, present
@@ -276,7 +276,7 @@ class EveryDay:
     def _attempt(self, turn: Turn, end_s: float) -> tuple[int, bool]:
         """Attempt a planning run; return the exit code, and whether that result is final."""
         settings, left_out = self._read(), dict[str, str]()
-        out, inputs = self._folder(settings) / turn.slug, None
+        out, inputs, new_keys = self._folder(settings) / turn.slug, None, list[str]()
         self._board.update(day=turn.name, state="waiting", left_out={}, warnings=())
         if settings.deployment.bulletin_port:
             pause = self._pause_until(end_s)
@@ -285,6 +285,9 @@ class EveryDay:
             else:
                 bulletin = fetch_bulletin(settings, turn, pause)
             inputs, left_out = bulletin.inputs, dict(bulletin.left_out)
+            notices, new_keys = membership_changes(settings, turn, inputs)
+            for notice in notices:
+                _log.warning("%s: %s", turn.name, notice)
             if all(
                 entry.node != settings.node
                 for entry in announced_deployment(settings, inputs).process
@@ -293,6 +296,7 @@ class EveryDay:
             else:
                 settings = settings_under(settings, turn, bulletin)
         warnings = tuple(tariff_warnings(settings, turn)) if inputs is None else inputs.warnings
+        warnings = (*warnings, *new_keys)
         self._board.update(warnings=warnings, left_out=_by_site(settings, left_out), missing={})
         for warning in warnings:
             _log.warning("%s: %s", turn.name, warning)
