@@ -16,7 +16,7 @@ from tests.support.billing_oracle import (
 )
 from veilgrid.billing import run_local
 from veilgrid.billing.machines import Message
-from veilgrid.billing.protocol import SignedResult, sign_result
+from veilgrid.billing.protocol import OpenedResult, SignedResult, sign_result
 from veilgrid.billing.run_local import MEMBERS, OPERATOR, assign_roles, build_role, run_on_shares
 from veilgrid.billing.sharing import KEYS
 from veilgrid.billing.statements import make_bill
@@ -24,6 +24,7 @@ from veilgrid.billing.totals import MeterSeries, compute_totals
 from veilgrid.billing.verification import verify_statement
 from veilgrid.errors import RunAborted
 from veilgrid.machine import Send
+from veilgrid.mpc.messages import Said
 from veilgrid.runtime.codec import Codec
 from veilgrid.runtime.supervisor.in_process import run_machines
 from veilgrid.runtime.supervisor.supervisor import Deployment
@@ -141,6 +142,40 @@ class Tapped:
                 effects.append(effect)
                 self.log += [msgspec.msgpack.encode(effect), repr(effect).encode()]
         return effects
+
+
+class Withholding:
+    """A party that reports "finished", but withholds its result and one party's last message."""
+
+    def __init__(self, machine, last_round=None):
+        self.machine, self.last_round, self.rounds = machine, last_round, []
+
+    def is_withheld(self, effect):
+        match effect:
+            case Send("party-2", Said() as said):
+                self.rounds.append(said.round)
+                return said.round == self.last_round
+            case Send(_, SignedResult()):
+                return True
+        return False
+
+    def handle(self, event):
+        return [effect for effect in self.machine.handle(event) if not self.is_withheld(effect)]
+
+
+def test_one_party_of_four_cannot_end_a_run_by_withholding_its_signed_result():
+    net, last_round = random_community(0, 3, 4)[0], None
+    terms, readings = community_terms(net, "pro-rata")
+    roles = assign_roles(terms, readings, None, 4, SeededRandomness(3))
+    for _ in range(2):  # The first run finds the number of the last round of messages.
+        machines = machines_of(roles)
+        machines["party-1"] = corrupt = Withholding(machines["party-1"], last_round)
+        processes = run_machines(machines)
+        last_round = max(corrupt.rounds)
+    opened, report = next(process.outcomes for process in processes if process.node == OPERATOR)
+    assert isinstance(opened, OpenedResult)  # A deployment ends the job with the report.
+    assert report.stopped == ""
+    np.testing.assert_allclose(as_array(opened.totals), expected_totals(terms, net), atol=1e-6)
 
 
 def marked_community():

@@ -157,7 +157,7 @@ def test_a_member_rejects_terms_that_would_single_out_its_readings(site: Setting
     changes = [
         ({"buy": (1000.0, *terms.buy[1:])}, "prices of 2026-10-24"),
         ({"horizon": one_hour, "buy": terms.buy[:1], "sell": terms.sell[:1]}, "whole days"),
-        ({"members": tuple(replace(one, end=1) for one in terms.members)}, "leave out"),
+        ({"members": tuple(replace(one, end=24) for one in terms.members)}, "leave out"),
         ({"community_price": 0.2}, "community_price differs"),
         ({"party_keys": terms.party_keys[::-1]}, "other parties"),
     ]

@@ -4,9 +4,11 @@ The folders are made by the real commands, and the operator, the parties and the
 machines that the processes run. Planning is replaced by storing each day's bulletin on all hosts.
 """
 
+import copy
 import heapq
 import itertools
 import json
+import shutil
 from collections import defaultdict
 from collections.abc import Callable
 from datetime import date, datetime, timedelta
@@ -80,6 +82,14 @@ class BillingService:
         veilgrid("key", "rotate", self.dso)
         for name in members:
             veilgrid("join", home / name, self.dso / "bundles" / f"{name}.bundle")
+
+    def copy_to(self, home: Path) -> "BillingService":
+        """Return a street with copies of all folders; no service may have been started yet."""
+        other = copy.copy(self)
+        other.home, other.dso = shutil.copytree(self.home, home), home / "dso"
+        other.members, other.frames = list(self.members), defaultdict(list)
+        other.machines, other._events, other._timers = {}, [], {}
+        return other
 
     def settings(self, node: str) -> Settings:
         folder = self.home / node.removesuffix("-site") if node.endswith("-site") else self.dso

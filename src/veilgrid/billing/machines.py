@@ -20,8 +20,8 @@ from veilgrid.mpc import Submission
 from veilgrid.mpc.inputs.client import Seeds
 from veilgrid.mpc.session import messages
 from veilgrid.mpc.session.coordinator import Called, Concluded, Gateway, RoundCoordinator
-from veilgrid.mpc.session.member import CommitteeMember
-from veilgrid.mpc.session.messages import Call, Outcome, Record, Terms
+from veilgrid.mpc.session.member import CommitteeMember, digest_of_result
+from veilgrid.mpc.session.messages import Call, Outcome, Record, RoundVerdict, Terms
 from veilgrid.mpc.session.threshold import product_degree
 from veilgrid.secret import Randomness, Secret
 from veilgrid.signature import Signs
@@ -118,6 +118,7 @@ class PartyMachine:
         trusted_nodes: Sequence[NodeId] = (),
     ) -> None:
         self._operator, self._signer = roster.operator, signer
+        self._signed: protocol.SignedResult | None = None
         self._inner = CommitteeMember(
             me,
             roster.committee(),
@@ -135,13 +136,16 @@ class PartyMachine:
         )
 
     def handle(self, event: Event) -> list[Effect]:
-        """Advance by one event. The signed result is sent ahead of the round's verdict."""
-        effects = self._inner.handle(event)
+        """Advance by one event. The signed result is sent ahead of each copy of its verdict."""
+        effects, has_verdict = self._inner.handle(event), False
         for effect in effects:
             match effect:
                 case Decide(Outcome(kind="finished", result=entries)):
-                    signed = protocol.sign_result(entries, self._signer)
-                    return [Send(self._operator, signed), *effects]
+                    self._signed = protocol.sign_result(entries, self._signer)
+                case Send(_, RoundVerdict(kind="finished")):
+                    has_verdict = True
+        if has_verdict and self._signed is not None:
+            return [Send(self._operator, self._signed), *effects]
         return effects
 
 
@@ -149,6 +153,8 @@ class OperatorMachine:
     """The operator. It decides an `OpenedResult` if there is one, and a `CommitteeReport`.
 
     The seeds of a round are held in memory only, so a restarted operator calls a new round.
+    A party's verdict "finished" counts only after its signed result. Otherwise a corrupt party
+    could end the run with too few signatures, and no other parties would be tried.
     """
 
     def __init__(
@@ -174,6 +180,7 @@ class OperatorMachine:
             return submissions
 
         committee, keys = roster.committee(), roster.verify_keys(terms)
+        self._keys = keys
         self._inner = RoundCoordinator(
             roster.operator,
             committee,
@@ -190,6 +197,10 @@ class OperatorMachine:
         match event:
             case Received(_, protocol.SignedResult() as result):
                 return self._on_result(result)
+            case Received(sender, RoundVerdict(kind="finished") as verdict):
+                signed = self._results.get(self._keys.get(sender, b""))
+                is_backed = signed and digest_of_result(signed.entries) == verdict.digest
+                return self._inner.handle(event) if self._is_opened or is_backed else []
             case _:
                 return self._inner.handle(event)
 

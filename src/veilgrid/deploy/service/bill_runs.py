@@ -5,7 +5,7 @@ import math
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from datetime import datetime, timedelta
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from msgspec.structs import replace
 
@@ -14,7 +14,7 @@ from veilgrid.billing.archive import encode
 from veilgrid.billing.machines import OperatorMachine
 from veilgrid.billing.protocol import GROUP_SIZE_MIN, OpenedResult
 from veilgrid.billing.statements import Address, Bill, make_bill, substation_warnings
-from veilgrid.billing.totals import MICRO
+from veilgrid.billing.totals import MICRO, PeriodTotals, Totals
 from veilgrid.deploy.service.bill_messages import BillJob
 from veilgrid.deploy.service.bill_status import RunStatus, State, status_path
 from veilgrid.deploy.service.bill_tables import SubstationMeter, operator_addresses
@@ -32,6 +32,11 @@ from veilgrid.tables.reader import Notes, several
 
 _POLL_S: Final = 2.0
 _RETRY_S: Final = 600.0
+_PROMPT_VERSIONS: Final = 4
+"""After this many versions of a site's readings of a period, a new one counts once a day."""
+_DAY_S: Final = 86_400.0
+_NOISE: Final = 2
+"""Two computations of one total may differ by this many millionths."""
 _REPEATED: Final = f"The run is repeated when readings change, or in {_RETRY_S / 60:g} minutes."
 _log = logging.getLogger("veilgrid.node")
 
@@ -47,6 +52,14 @@ class _Run:
     warnings: list[Finding]
 
 
+class _UsedVersion(NamedTuple):
+    """The latest version of a site's readings that a run has used, its number, and since when."""
+
+    version: float
+    number: int
+    since_s: float
+
+
 class OperatorBilling:
     """Closes the billing periods, with the links and the job table of the operator's service."""
 
@@ -59,6 +72,8 @@ class OperatorBilling:
         self._saved_statuses: dict[str, RunStatus] = {}
         self._reconciled: dict[str, int] = {}
         self._attempts: dict[str, _Run] = {}
+        self._used: dict[str, dict[str, _UsedVersion]] = {}
+        self._correction_due_s: dict[str, float] = {}
         self._run: _Run | None = None
         self._poll_s, self._started_s = -math.inf, host.clock()
 
@@ -93,13 +108,46 @@ class OperatorBilling:
         labels = {period.label for period in periods}
         self._statuses = {key: status for key, status in self._statuses.items() if key in labels}
         self._attempts = {key: run for key, run in self._attempts.items() if key in labels}
-        for period in periods:
+        self._used = {key: used for key, used in self._used.items() if key in labels}
+        for period in sorted(periods, key=self._priority):
             try:
                 if effects := self._start_if_due(period, now_s):
                     return effects
             except (VeilgridError, OSError) as error:
                 self._report(period, "failed", str(error))
         return []
+
+    def _priority(self, period: Period) -> tuple[bool, float]:
+        """Put first bills before corrections, and let repeated runs take turns."""
+        record, last = self._records.by_label.get(period.label), self._attempts.get(period.label)
+        return record is not None and record.billed is not None, last.started_s if last else 0.0
+
+    def _versions(self, label: str, record: PeriodRecord, now_s: float) -> dict[str, float]:
+        """Return the version of each connected site's readings; frequent changes are held back."""
+        versions = {}
+        for node in record.site_nodes() & self._sites.keys():
+            version = self._sites[node].readings.get(label, 0.0)
+            if version and math.isfinite(version):
+                used = self._used.get(label, {}).get(node)
+                if used and used.number >= _PROMPT_VERSIONS and now_s < used.since_s + _DAY_S:
+                    version = used.version
+                versions[str(node)] = version
+        return versions
+
+    def _count_versions(self, run: _Run) -> None:
+        used = self._used.setdefault(run.period.label, {})
+        for node, version in run.versions.items():
+            last = used.get(node, _UsedVersion(0.0, 0, 0.0))
+            if version != last.version:
+                used[node] = _UsedVersion(version, last.number + 1, run.started_s)
+
+    def _awaited(self, label: str, record: PeriodRecord) -> set[str]:
+        """Return the sites without which a correction is not made yet."""
+        deployment, now_s = self._settings.deployment, self._host.clock()
+        wait_s = max(3600 * deployment.billing_wait_hours, deployment.patience_s)
+        if not record.billed or now_s >= self._correction_due_s.setdefault(label, now_s) + wait_s:
+            return set()
+        return {node for node, version in record.billed.items() if version}
 
     def _start_if_due(self, period: Period, now_s: float) -> list[Effect]:
         """Start a run if all readings are there, the wait is over, or some have changed."""
@@ -110,15 +158,12 @@ class OperatorBilling:
                 return []
             record = PeriodRecord(make_job(self._directory, period, notes))
             record = replace(record, warnings=tuple(notes.remarks))
-        versions = {
-            str(node): version
-            for node in record.site_nodes() & self._sites.keys()
-            if (version := self._sites[node].readings.get(period.label))
-        }
+        versions = self._versions(period.label, record, now_s)
         last = self._attempts.get(period.label)
         if last and now_s < last.started_s + _RETRY_S and versions.items() <= last.versions.items():
             return []  # Nothing has changed since a run that left something open.
         if record.billed is not None and versions.items() <= record.billed.items():
+            self._correction_due_s.pop(period.label, None)
             self._report(period, "closed")
             return []
         if obstacle := self._obstacle(period, record, versions, now_s):
@@ -129,6 +174,7 @@ class OperatorBilling:
         self._records.save(period.label, record)
         self._run = _Run(period, now_s, versions, addresses, [*record.warnings, *notes.remarks])
         self._attempts[period.label] = self._run
+        self._count_versions(self._run)
         self._report(period, "running")
         return self._announce(replace(record.job, issued_s=now_s))
 
@@ -138,7 +184,7 @@ class OperatorBilling:
         """Return a sentence that says what a run waits for, or nothing if it can start."""
         deployment = self._settings.deployment
         if record.billed is not None:
-            if offline := record.billed.keys() - versions.keys():
+            if offline := self._awaited(period.label, record) - versions.keys():
                 return f"A correction needs the readings of {_names(offline)}, who is offline."
         else:
             complete = {node for node, site in self._sites.items() if period.label in site.complete}
@@ -172,18 +218,20 @@ class OperatorBilling:
         record = self._records.by_label[label]
         missed = {job.accounts[member].node for member in result.totals.missing}
         missed &= run.versions.keys()
-        if lost := missed & (record.billed or {}).keys():
+        if lost := missed & self._awaited(label, record):
             detail = f"The correction lacks the readings of {_names(lost)}. {_REPEATED}"
             self._report(run.period, "failed", detail)
             return
-        bill = self._make_bill(job, run, result)
-        billed = {node: version for node, version in run.versions.items() if node not in missed}
+        billed = dict.fromkeys(record.billed or (), 0.0)
+        billed |= {node: version for node, version in run.versions.items() if node not in missed}
         try:
+            bill = self._make_bill(job, run, result, is_correction=record.billed is not None)
             folder, is_new = self._archive.close(bill)
             self._records.save(label, replace(record, billed=billed))
         except (VeilgridError, OSError) as error:
             self._report(run.period, "failed", f"The bill cannot be stored: {error}. {_REPEATED}")
             return
+        self._correction_due_s.pop(label, None)
         detail = ""
         if missed:
             detail = (
@@ -198,8 +246,12 @@ class OperatorBilling:
             _log.warning("bill of %s: %s", name, warning)
         _log.info("the bill of %s is %s %s", name, "in" if is_new else "unchanged in", folder)
 
-    def _make_bill(self, job: BillJob, run: _Run, result: OpenedResult) -> Bill:
+    def _make_bill(
+        self, job: BillJob, run: _Run, result: OpenedResult, *, is_correction: bool
+    ) -> Bill:
         notes = Notes()
+        if is_correction:
+            result = _keep_billed_readings(self._archive.bill_in_force(job.terms), result, notes)
         self._substation.refresh()
         meter = self._substation.reconcile(make_bill(job.terms, result.totals), notes)
         totals = replace(result.totals, reconciliation=meter)
@@ -267,6 +319,39 @@ class OperatorBilling:
                         yield Send(node, delivery)
                 except VeilgridError as error:
                     _log.error("%s", error)
+
+
+def _keep_billed_readings(closed: Bill, result: OpenedResult, notes: Notes) -> OpenedResult:
+    """Return the result for a correction; no estimate may replace readings that were billed.
+
+    If the run lacks such readings, only members whose own readings have changed get new totals.
+    """
+    missing = result.totals.missing
+    absent = [old.member for old in closed.statements if old.member in missing and not old.missing]
+    if not absent:
+        return result
+    totals, proofs = list(result.totals.members), list(result.proofs)
+    reasons: dict[str, str] = {}
+    for row, old in enumerate(closed.statements):
+        is_changed = old.member not in missing and not _has_same_readings(old.totals, totals[row])
+        if not is_changed and old.proof is not None:
+            totals[row], proofs[row] = old.totals, old.proof
+            reasons |= {old.member: old.missing} if old.missing else {}
+    excess_kwh = sum(member.received - member.supplied for member in totals) / MICRO
+    notes.remark(
+        "correction",
+        f"lacks the readings of {several(absent)}, so only members with changed readings have new "
+        f"totals; the shared energy received differs from that supplied by {excess_kwh:+.3f} kWh",
+        "a full correction follows when all members are online",
+    )
+    return OpenedResult(PeriodTotals(tuple(totals), reasons), proofs)
+
+
+def _has_same_readings(old: Totals, new: Totals) -> bool:
+    return old.estimated_intervals == new.estimated_intervals and all(
+        abs(getattr(old, name) - getattr(new, name)) <= _NOISE
+        for name in ("drawn", "fed_in", "drawn_value", "fed_in_value")
+    )
 
 
 def _names(nodes: Iterable[str]) -> str:

@@ -1,7 +1,8 @@
 """The files of billing in a deployment: fixed terms, a member's readings, and the archive."""
 
+import re
 import tempfile
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from datetime import date
 from pathlib import Path
@@ -21,6 +22,7 @@ from veilgrid.billing.readings import (
 from veilgrid.billing.statements import STATEMENT_FORMAT, Bill, Statement
 from veilgrid.billing.terms import BillingTerms
 from veilgrid.billing.totals import MeterSeries
+from veilgrid.billing.verification import verify_statement
 from veilgrid.deploy.daily.calendar import horizon_on
 from veilgrid.deploy.service.bill_messages import BillJob, Delivery
 from veilgrid.deploy.service.directory import Directory
@@ -39,6 +41,8 @@ BILLS: Final = "bills"
 Render = Callable[[Bill], Mapping[str, bytes]]
 """Returns the printable files of a bill by relative path."""
 _COVERAGE: Final = 0.9
+_NUMBER: Final = re.compile(r"[0-9A-Z_-]{1,64}")
+"""A statement's number becomes part of a file name."""
 
 
 class PeriodRecord(msgspec.Struct, frozen=True):
@@ -48,7 +52,7 @@ class PeriodRecord(msgspec.Struct, frozen=True):
     ----------
     billed
         On the operator's host, the version of each site process's readings in the last run; None
-        before the first.
+        before the first. It is 0 for a process that a correction has had to do without.
     stored
         On a member's host, the number of bills and corrections that it has received.
     warnings
@@ -110,13 +114,16 @@ class Archive:
         members = {name for name, account in job.accounts.items() if account.node == node}
         return Delivery(job, tuple(s for s in statements if s.member in members), revision)
 
-    def store(self, delivery: Delivery) -> Path:
+    def store(self, delivery: Delivery, warnings: Sequence[Finding] = ()) -> Path:
         """Store a member's statements as the operator has numbered them; replace nothing."""
         target = self._folder_of(delivery.job.terms, delivery.revision)
         if target.exists():
             return target
         bill = Bill(
-            terms=delivery.job.terms, statements=delivery.statements, revision=delivery.revision
+            terms=delivery.job.terms,
+            statements=delivery.statements,
+            revision=delivery.revision,
+            remarks=tuple(warnings),
         )
         files = {name: data for name, data in self.render(bill).items() if "/" in name}
         target.parent.mkdir(parents=True, exist_ok=True)
@@ -184,6 +191,48 @@ def own_readings(directory: Directory, job: BillJob, notes: Notes) -> dict[str, 
         name: fill_gaps(net_kwh[bus], presence[name], terms.horizon) for name, bus in buses.items()
     }
     return {name: series for name, series in filled.items() if series is not None}
+
+
+def check_delivery(directory: Directory, archive: Archive, delivery: Delivery) -> list[Finding]:
+    """Check a site process's statements, and return warnings to be stored with them.
+
+    A statement that differs from the present readings is no error: the process may have been
+    offline during the run, or its readings may have changed since. A correction is then due.
+
+    Raises
+    ------
+    SetupError
+        No honest operator could have issued these statements.
+    """
+    job, node, warnings = delivery.job, directory.settings.node, []
+    expected = sorted(name for name, account in job.accounts.items() if account.node == node)
+    earlier = archive.delivery(job, node, delivery.revision - 1) if delivery.revision else None
+    previous = {statement.member: statement for statement in earlier.statements} if earlier else {}
+    readings, problems = own_readings(directory, job, Notes()), []
+    if sorted(statement.member for statement in delivery.statements) != expected:
+        problems.append("it is for other members")
+    for statement in delivery.statements:
+        where, old = f"statement {statement.number}", previous.get(statement.member)
+        problems += verify_statement(statement, job.terms).problems
+        if not _NUMBER.fullmatch(statement.number):
+            problems.append("its number is malformed")
+        billed_before = (old.number, old.total_cents) if old else ("", 0)
+        if delivery.revision and old is None:
+            problem = "the amount billed before is unchecked, as that statement has been removed"
+            warnings.append(Finding(where, problem, "compare it with your copy"))
+        elif (statement.corrects, statement.previous_cents) != billed_before:
+            problems.append("the amount billed before is not that of the previous statement")
+        if statement.missing and old and not old.missing:
+            problems.append("it replaces billed readings with an estimate")
+        series = readings.get(statement.member)
+        if series and (differences := verify_statement(statement, job.terms, series).problems):
+            problem = (
+                "is an estimate, but you have readings" if statement.missing else differences[0]
+            )
+            warnings.append(Finding(where, problem, "ask the operator if no correction follows"))
+    if problems:
+        raise SetupError(f"the statement of {job.terms.period()} is rejected: {problems[0]}")
+    return warnings
 
 
 def _files(settings: Settings, day: date) -> list[Path]:

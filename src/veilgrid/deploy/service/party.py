@@ -11,6 +11,7 @@ from veilgrid.deploy.service.bill_messages import BillJob
 from veilgrid.deploy.service.envelopes import envelope_query
 from veilgrid.deploy.service.jobs import JobHost
 from veilgrid.deploy.service.messages import Job, SumJob, SumResult, job_id
+from veilgrid.deploy.service.periods import party_objection
 from veilgrid.deploy.service.status import DAY_SUMS, ENVELOPES, LIVE_SUMS
 from veilgrid.machine import Effect, Machine, NodeId, Send
 from veilgrid.mpc import Enrolled
@@ -31,7 +32,9 @@ class PartyService(JobHost):
         if not isinstance(message, Job) or not self.accepts(sender, message):
             return []
         if isinstance(message, BillJob):
-            return self.start(message, self._bill_machine(message))
+            problem = party_objection(self.directory, message)
+            self.status.set_failure("billing", problem and f"the terms are rejected: {problem}")
+            return [] if problem else self.start(message, self._bill_machine(message))
         if self.settings.node not in message.parties:
             return []
         machine = self._sum_machine(message)

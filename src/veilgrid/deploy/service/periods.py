@@ -1,21 +1,22 @@
-"""Billing periods of a deployment: the operator's terms, and a member's check of them."""
+"""Billing periods of a deployment: the operator's terms, and the others' checks of them."""
 
 from collections import Counter
-from datetime import date, datetime, timedelta
+from datetime import date, datetime, time, timedelta
 from typing import Any, Final, NamedTuple
 
 import numpy as np
 from msgspec.structs import replace
 
-from veilgrid.billing.terms import PRICE_DECIMALS, BillingTerms, Member
+from veilgrid.billing.terms import POWER_MAX_KW, PRICE_DECIMALS, BillingTerms, Member
 from veilgrid.billing.terms_input import currency_of, parse_amount
 from veilgrid.deploy.daily.calendar import horizon_on, source_intervals
+from veilgrid.deploy.gate_closure import Turn
 from veilgrid.deploy.maintenance import BILLING_DAYS
 from veilgrid.deploy.service.bill_messages import Account, BillJob
 from veilgrid.deploy.service.bill_tables import SHARES, agreed_shares
-from veilgrid.deploy.service.directory import Directory, RecordedDay
+from veilgrid.deploy.service.directory import Directory, RecordedDay, member_buses
 from veilgrid.deploy.settings import DeploymentFile
-from veilgrid.errors import Finding, InputError
+from veilgrid.errors import Finding, InputError, SetupError
 from veilgrid.grid.horizon import Horizon
 from veilgrid.grid.network import Floats
 from veilgrid.tables.reader import Notes
@@ -55,8 +56,17 @@ def period_of(deployment: DeploymentFile, day: date) -> Period:
 
 
 def period_of_terms(deployment: DeploymentFile, terms: BillingTerms) -> Period:
-    """Return the period in which some terms begin."""
-    return period_of(deployment, terms.horizon.local_time(0).date())
+    """Return the period in which some terms begin.
+
+    Raises
+    ------
+    SetupError
+        Their start or time zone is invalid.
+    """
+    try:
+        return period_of(deployment, terms.horizon.local_time(0).date())
+    except (ValueError, KeyError, OverflowError, OSError) as error:
+        raise SetupError(f"the time axis of the billing terms is invalid: {error}") from None
 
 
 def ended_periods(directory: Directory, now_s: float) -> list[Period]:
@@ -165,43 +175,108 @@ def _substitute_day(directory: Directory, day: date, notes: Notes) -> RecordedDa
 def objection(directory: Directory, job: BillJob, now_s: float) -> str:
     """Return why a site process must not submit readings under some terms; empty if it may.
 
-    An operator that could choose the period or the prices freely could make a total equal to a
-    single reading.
+    An operator that could choose the period, the prices or the members freely could make a total
+    equal to a single reading.
     """
-    terms, deployment = job.terms, directory.settings.deployment
-    period, horizon = period_of_terms(deployment, terms), terms.horizon
-    if period not in ended_periods(directory, now_s):
+    terms, settings = job.terms, directory.settings
+    if problem := _form_objection(directory, job):
+        return problem
+    if period_of_terms(settings.deployment, terms) not in ended_periods(directory, now_s):
         return "the period has not ended, or lies before this process's first bulletin"
-    opens, closes = (horizon.local_time(at) for at in (0, horizon.interval_count))
-    if f"{opens:%H%M}{closes:%H%M}" != "00000000" or not opens.date() < closes.date() <= period.end:
-        return "they do not cover whole days of one period"
-    if not len(terms.buy) == len(terms.sell) == horizon.interval_count:
-        return "they lack prices"
-    rules = agreed_rules(deployment)
+    rules = agreed_rules(settings.deployment)
     if changed := [name for name, value in rules.items() if getattr(terms, name) != value]:
         return f"{changed[0]} differs from deployment.toml"
+    entries = [settings.me, *(site for day in directory.days.values() for site in day.sites)]
+    buses = {bus for entry in entries if entry.node == settings.node for bus in entry.buses}
+    if any(a.node == settings.node and a.bus not in buses for a in job.accounts.values()):
+        return "they give this process a bus that it has never had"
+    if problem := _bulletin_objection(directory, settings.deployment, job):
+        return problem
+    shares = agreed_shares(settings, job.accounts, Notes())
+    if any(member.share != shares[member.name] for member in terms.members):
+        return f"the shares differ from this host's {SHARES}, or are not equal if it has none"
+    return ""
+
+
+def party_objection(directory: Directory, job: BillJob) -> str:
+    """Return why a party must not compute a bill under some terms; empty if it may.
+
+    A party checks what was published, which protects the members that have missed a bulletin. Fees,
+    shares and hosted members may have changed since the period, so it leaves those to the members.
+    """
+    deployment = replace(directory.settings.deployment, hosted_members=())
+    hosted = [a.bus for a in job.accounts.values() if not member_buses(deployment, a.node, [a.bus])]
+    deployment = replace(deployment, hosted_members=tuple(hosted))
+    return _form_objection(directory, job) or _bulletin_objection(directory, deployment, job)
+
+
+def _form_objection(directory: Directory, job: BillJob) -> str:
+    """Check the properties that all terms have, even if no bulletin of their period is stored."""
+    terms, horizon = job.terms, job.terms.horizon
+    has_all_prices = len(terms.buy) == len(terms.sell) == horizon.interval_count
+    if not has_all_prices or not np.isfinite([terms.buy, terms.sell]).all():
+        return "they lack prices"
+    try:
+        period = period_of_terms(directory.settings.deployment, terms)
+        opens, closes = horizon.local_time(0), horizon.local_time(horizon.interval_count)
+    except (SetupError, OverflowError):
+        return "their time axis is invalid"
+    if {opens.time(), closes.time()} != {time()} or not opens.date() < closes.date() <= period.end:
+        return "they do not cover whole days of one period"
+    if terms.power_max_kw != POWER_MAX_KW:
+        return f"their bound on readings is not {POWER_MAX_KW:g} kW"
     if terms.party_keys != tuple(map(directory.key, directory.parties)):
         return "they name other parties"
     if sorted(member.name for member in terms.members) != sorted(job.accounts):
         return "their members and accounts differ"
-    shares = agreed_shares(directory.settings, job.accounts, Notes())
-    if any(member.share != shares[member.name] for member in terms.members):
-        return f"the shares differ from this host's {SHARES}, or are not equal if it has none"
+    if len(set(job.accounts.values())) < len(job.accounts):
+        return "they list an account twice"
+    for member in terms.members:
+        is_inside = 0 <= member.first < member.end <= horizon.interval_count
+        if not is_inside or any(
+            horizon.local_time(at).time() != time() for at in (member.first, member.end)
+        ):
+            return f"the membership of {member.name} does not consist of whole days"
+    return ""
+
+
+def _bulletin_objection(directory: Directory, deployment: DeploymentFile, job: BillJob) -> str:
+    """Compare the time axis, the prices and the members with the stored bulletins."""
+    terms, horizon = job.terms, job.terms.horizon
+    published = {
+        day: recorded
+        for day in period_of_terms(deployment, terms).days()
+        if (recorded := directory.days.get(day)) and _is_final(deployment, day, recorded)
+    }
+    axes = [recorded.inputs.horizon for recorded in (published or directory.days).values()]
+    if axes and (horizon.interval_minutes, horizon.zone) not in [
+        (axis.interval_minutes, axis.zone) for axis in axes
+    ]:
+        return "their interval length or time zone is not the one that was published"
     members = {job.accounts[member.name]: member for member in terms.members}
-    for day in [day for day in period.days() if day in directory.days]:
-        recorded = directory.days[day]
-        if any(warning.startswith(_REUSED) for warning in recorded.inputs.warnings):
-            continue  # This process does not know what was published, if anything.
+    for day, recorded in published.items():
         start = interval_at(horizon, recorded.inputs.horizon)
         end = start + recorded.inputs.horizon.interval_count
         stated = [terms.buy[start:end], terms.sell[start:end]]
         if start < 0 or not np.array_equal(stated, _prices(recorded)):
             return f"the prices of {day} are not those that were published"
-        for account in _accounts(deployment, recorded):
+        listed = dict.fromkeys(_accounts(deployment, recorded))
+        for account in listed:
             member = members.get(account)
             if member is None or not member.first <= start < end <= member.end:
                 return f"they leave out {account.bus} on {day}"
+        # A membership spans the days between leaving and joining again, so only its ends count.
+        for account, member in members.items():
+            if account not in listed and (start <= member.first < end or start < member.end <= end):
+                return f"{member.name} was not a member on {day}"
     return ""
+
+
+def _is_final(deployment: DeploymentFile, day: date, recorded: RecordedDay) -> bool:
+    """Return whether a stored bulletin is the operator's, and no re-plan can have replaced it."""
+    last_run = Turn(0.0, str(day), max(deployment.replans, default=""))
+    is_reused = any(warning.startswith(_REUSED) for warning in recorded.inputs.warnings)
+    return not is_reused and recorded.inputs.turn >= last_run.slug
 
 
 def interval_at(horizon: Horizon, part: Horizon) -> int:
@@ -221,6 +296,5 @@ def _accounts(deployment: DeploymentFile, recorded: RecordedDay) -> list[Account
     return [
         Account(site.node, bus)
         for site in recorded.sites
-        for bus in site.buses
-        if bus in deployment.hosted_members or not site.node.removeprefix("site-").isdecimal()
+        for bus in member_buses(deployment, site.node, site.buses)
     ]

@@ -2,7 +2,6 @@
 
 import logging
 import math
-import re
 from collections import Counter
 from collections.abc import Callable, Collection
 from typing import Any, Final
@@ -11,7 +10,6 @@ import numpy as np
 from msgspec.structs import replace
 
 from veilgrid.billing.machines import member_machine
-from veilgrid.billing.verification import verify_statement
 from veilgrid.control.secure_sums import encode_input
 from veilgrid.deploy.node.sealed_roles import box_of
 from veilgrid.deploy.service.bill_messages import BillJob, Delivery
@@ -19,6 +17,7 @@ from veilgrid.deploy.service.bills import (
     Archive,
     PeriodRecord,
     PeriodRecords,
+    check_delivery,
     is_complete,
     own_readings,
     readings_version,
@@ -40,8 +39,6 @@ from veilgrid.tables.reader import Notes
 
 _STATUS_S: Final = 1.0
 _SCAN_S: Final = 5.0
-_NUMBER: Final = re.compile(r"[0-9A-Z_-]{1,64}")
-"""A statement's number becomes part of a file name."""
 _log = logging.getLogger("veilgrid.node")
 
 
@@ -200,24 +197,9 @@ class SiteService(JobHost):
         terms, (label, record) = delivery.job.terms, self._accept_terms(delivery.job)
         if delivery.revision != record.stored:
             return
-        expected = [
-            name
-            for name, account in record.job.accounts.items()
-            if account.node == self.settings.node
-        ]
-        problems = [
-            problem
-            for statement in delivery.statements
-            for problem in verify_statement(statement, record.job.terms).problems
-        ]
-        members = sorted(statement.member for statement in delivery.statements)
-        if members != sorted(expected):
-            problems.append("it is for other members")
-        if not all(_NUMBER.fullmatch(statement.number) for statement in delivery.statements):
-            problems.append("its number is malformed")
-        if problems:
-            raise SetupError(f"the statement of {terms.period()} is rejected: {problems[0]}")
-        folder = self._archive.store(delivery)
+        warnings = check_delivery(self.directory, self._archive, delivery)
+        folder = self._archive.store(delivery, warnings)
+        self.status.set_warning(f"statement_{label}", "; ".join(map(str, warnings)))
         self._records.save(label, replace(record, stored=record.stored + 1))
         self.status.set_failure("billing", "")
         _log.info("the statement of %s is in %s", terms.period(), folder)
