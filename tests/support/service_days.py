@@ -59,7 +59,8 @@ JOINER, LEAVER, BUYER, ABSENTEE, FAILING_PARTY = "fay", "emil", "fourth", "dora"
 CLOCK_CHANGE = date(2025, 3, 30)
 TIMEOUT_S = 400.0
 _OFFSET = 20
-_DAY = timedelta(1)
+_IDLE_S = 20
+"""Readings expire within this time, after which waiting costs no live sums."""
 _ROOT = Path(__file__).parents[2]
 
 
@@ -208,9 +209,13 @@ class Street:
                     stderr=subprocess.STDOUT,
                 )
 
+    def let_time_pass(self, seconds: float) -> None:
+        self.clock.set(datetime.fromtimestamp(self.clock.now() + seconds, ZONE))
+
     def restart(self, node: str) -> None:
         """Start a process and let the clock wait for it, as a start takes seconds, not hours."""
         before = len(self.log(node))
+        self.let_time_pass(_IDLE_S)
         self.start(node)
         self.wait(lambda: "ready for live sums" in self.log(node)[before:], f"the start of {node}")
 
@@ -409,16 +414,17 @@ class Street:
     def await_bills(self, end: int) -> None:
         """Wait for the bills of the last days before one, and for their corrections."""
 
-        def let_time_pass() -> None:
+        def hasten() -> None:
             """Hasten the repetition of a run that has failed, which is due after ten minutes."""
-            if time.monotonic() - began > 3 * self.programme.patience_s:
-                self.clock.set(datetime.fromtimestamp(self.clock.now() + 30, ZONE))
+            if time.monotonic() - began > 90:
+                self.let_time_pass(30)
 
         began = time.monotonic()
+        self.let_time_pass(_IDLE_S)
         for number in range(max(end - 4, 0), end):
             names = list(filter(self.is_online, self.programme.members(number)))
             is_billed = partial(self.is_billed, number, names)
-            self.wait(is_billed, f"the bill of {self.day(number)}", let_time_pass)
+            self.wait(is_billed, f"the bill of {self.day(number)}", hasten)
 
     def switch_hosts(self, number: int, clock_hour: int) -> None:
         """Cut or restore the power of the hosts whose outage begins or ends now."""
