@@ -91,7 +91,7 @@ def test_from_a_plan_to_a_broker_and_into_the_next_plan(port: int, tmp_path: Pat
         client.publish("veilgrid/battery-village/energy/set", "432.1", qos=1)
         assert wait_for("veilgrid/battery-village/taken") == b"yes"
         client.publish("veilgrid/battery-village/energy/set", "much", qos=1)
-        assert b"no energy" in wait_for("veilgrid/battery-village/taken")
+        assert b"not an energy" in wait_for("veilgrid/battery-village/taken")
         link.send_signal(signal.SIGINT)
         out, _ = link.communicate(timeout=30)
         while wait_for("veilgrid/status") != b"offline":
