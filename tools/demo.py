@@ -142,7 +142,7 @@ def render(out: Path, run: RunRecord, result: veilgrid.Backtest, closed: ClosedB
         title="veilgrid demo",
         summary=summarise(run, result, closed),
         commands=commands(out, result),
-        plan=page.run_words(run.summary, run.scenario, run.tables),
+        plan=page.run_texts(run.summary, run.scenario, run.tables),
         backtest_headline=backtest_page.headline(result),
         backtest_facts=backtest_page.facts(result),
         backtest_warnings=result.warnings,

@@ -157,7 +157,7 @@ def test_rounding_on_shares_keeps_the_bound_of_the_change() -> None:
     plain = Plain(1)
     for low in range(0, 5000, 7):
         both = [low, low + 700]
-        steps = noise.coarsened(plain, plain.constant(both), 5, 6)
+        steps = noise.coarsen(plain, plain.constant(both), 5, 6)
         try:
             next(steps)
         except StopIteration as stop:

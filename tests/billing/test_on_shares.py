@@ -26,8 +26,8 @@ from veilgrid.errors import RunAborted
 from veilgrid.machine import Send
 from veilgrid.mpc.messages import Said
 from veilgrid.runtime.codec import Codec
+from veilgrid.runtime.supervisor.deployment import Deployment
 from veilgrid.runtime.supervisor.in_process import run_machines
-from veilgrid.runtime.supervisor.supervisor import Deployment
 from veilgrid.secret import Secret, SeededRandomness
 from veilgrid.signature import Signer
 

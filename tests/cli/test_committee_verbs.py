@@ -9,8 +9,8 @@ import pytest
 from click.testing import CliRunner, Result
 
 from veilgrid.cli import cli
-from veilgrid.committee.server.node import agreed_of
-from veilgrid.deploy.devices.meter_inputs import Followed, added, in_file, number_in
+from veilgrid.committee.server.node import current_queries
+from veilgrid.deploy.devices.meter_inputs import IntervalMeter, added, file_reader, number_in
 from veilgrid.deploy.settings import read_settings
 from veilgrid.errors import InputError
 from veilgrid.source.sender import read_invitation
@@ -34,7 +34,7 @@ def test_a_committee_is_written_whole(tmp_path: Path, meters: Path) -> None:
     told = json.loads(call("committee", "init", folder, *asked, "--json").stdout)
     assert [one["role"] for one in told["processes"]] == ["coordinator", *["party"] * 5]
     settings = read_settings(folder / "nodes" / "party-4.toml")
-    agreed = agreed_of(settings)[""]
+    agreed = current_queries(settings)[""]
     assert (agreed.terms.degree, len(agreed.terms.parties)) == (2, 5)
     assert [one.upper for one in agreed.file.source] == [12.5, 400]
     paths = sorted((folder / "invitations").iterdir())
@@ -59,7 +59,7 @@ def test_several_questions_share_what_the_options_say(tmp_path: Path, meters: Pa
     done = call("committee", "init", folder, *asked, *words)
     assert done.exception is None, done.exception
     assert "which size" in done.stderr
-    agreed = agreed_of(read_settings(folder / "nodes" / "party-1.toml"))
+    agreed = current_queries(read_settings(folder / "nodes" / "party-1.toml"))
     assert [(name, one.file.every_s) for name, one in agreed.items()] == [
         *(("load", 300), ("firm", 60), ("usual", 60))
     ]
@@ -104,7 +104,7 @@ def test_the_last_number_of_a_file_is_sent(
 ) -> None:
     path = tmp_path / "meter.csv"
     path.write_text(text)
-    assert Followed(in_file(path, None)).at(0, 60) == expected
+    assert IntervalMeter(file_reader(path, None)).at(0, 60) == expected
 
 
 def test_a_file_that_no_longer_changes_is_not_sent(
@@ -114,7 +114,7 @@ def test_a_file_that_no_longer_changes_is_not_sent(
     path = tmp_path / "meter.csv"
     path.write_text("3\n")
     os.utime(path, (time.time() - 150, time.time() - 150))
-    followed = Followed(in_file(path, None))
+    followed = IntervalMeter(file_reader(path, None))
     assert followed.at(0, 60) is None
     assert "has not changed for 150 s" in capsys.readouterr().err
     assert followed.at(0, 900) == 3.0
@@ -154,7 +154,7 @@ def test_a_number_is_found_in_what_meters_answer(
 def test_a_gateway_sends_the_sum_of_its_devices_or_nothing(tmp_path: Path) -> None:
     """A sum without one of them would pass for a smaller load."""
     paths = [tmp_path / "roof.csv", tmp_path / "pump.csv"]
-    followed = Followed(added([in_file(path, None) for path in paths]))
+    followed = IntervalMeter(added([file_reader(path, None) for path in paths]))
     paths[0].write_text("-4.5\n")
     assert followed.at(60, 60) is None
     paths[1].write_text("12:00;1,25\n")

@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from veilgrid.deploy.devices.meter_inputs import Access, Followed, on_web
+from veilgrid.deploy.devices.meter_inputs import Access, IntervalMeter, url_reader
 from veilgrid.errors import InputError, SetupError
 
 
@@ -48,7 +48,7 @@ def meters() -> Iterator[list[ThreadingHTTPServer]]:
 
 
 def read(address: str, access: Access = Access()) -> float | None:  # noqa: B008 - frozen
-    return Followed(on_web(address, None, access)).at(0, 60)
+    return IntervalMeter(url_reader(address, None, access)).at(0, 60)
 
 
 def test_what_a_meter_answers_is_the_reading(

@@ -8,7 +8,7 @@ import pytest
 from tests.support.command import call, parsed
 from veilgrid.errors import ScenarioError
 from veilgrid.scenario.scenario import Scenario
-from veilgrid.scenario.templates import BEGINNINGS
+from veilgrid.scenario.templates import TEMPLATES
 
 DAYS = {"2026-05-04": 24, "2026-03-29": 23, "2026-10-25": 25}
 """Length of some days in Berlin."""
@@ -27,7 +27,7 @@ def change(file: Path, old: str, new: str) -> None:
     file.write_text(text.replace(old, new), "utf-8")
 
 
-@pytest.mark.parametrize("kind", list(BEGINNINGS))
+@pytest.mark.parametrize("kind", list(TEMPLATES))
 @pytest.mark.parametrize("day", list(DAYS))
 def test_every_day_has_its_length_and_no_warnings(
     kind: str, day: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]
@@ -41,7 +41,7 @@ def test_every_day_has_its_length_and_no_warnings(
     assert all("a row holds from its time" in remark.problem for remark in read.remarks)
 
 
-@pytest.mark.parametrize("kind", list(BEGINNINGS))
+@pytest.mark.parametrize("kind", list(TEMPLATES))
 def test_it_is_planned_at_once_and_planning_together_pays(
     kind: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:

@@ -9,9 +9,9 @@ import pytest
 
 from tests.committee.test_service import run
 from tests.support.standing_committee import Played, agreed_on
+from veilgrid.analytics.capacity.fleet_query import GROUP_MIN, group_failure_probabilities
 from veilgrid.analytics.capacity.program import FailureModel
 from veilgrid.analytics.capacity.run import FleetTable, compute_capacity
-from veilgrid.committee.capacity_query import GROUP_MIN, group_failure_probabilities
 from veilgrid.committee.config import Agreed
 from veilgrid.errors import InputError
 

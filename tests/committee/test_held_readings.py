@@ -178,13 +178,13 @@ def test_a_held_reading_is_checked_once_and_its_successor_separately(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """A source that was valid must not get an invalid reading through on that verdict."""
-    checked, check = [], batch._valid
+    checked, check = [], batch._validate
 
     def counting(mpc: Any, layout: Any, data: Any, *more: Any) -> Any:
         checked.extend([len(data)] * (mpc.me == 1))
         return check(mpc, layout, data, *more)
 
-    monkeypatch.setattr(batch, "_valid", counting)
+    monkeypatch.setattr(batch, "_validate", counting)
     played = Meddling(agreed_on("sum", 4, 3, hold_s=240), [FIRST, {}, {"meter-1": 99.0}, {}])
     assert [result["value"] for result in run(played)] == [15, 15, 13, 13]
     assert checked == [4, 1]
@@ -194,7 +194,7 @@ def test_a_party_that_lies_in_the_check_of_new_readings_alone_is_left_out(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """The sources send their readings again to the next triple."""
-    gather, check, lying = Engine._gather, batch._valid, []
+    gather, check, lying = Engine._gather, batch._validate, []
 
     def noting(mpc: Any, layout: Any, data: Any, *more: Any) -> Any:
         lying.extend([mpc] * (mpc.me == 3 and len(data) == 1 and not lying))
@@ -203,7 +203,7 @@ def test_a_party_that_lies_in_the_check_of_new_readings_alone_is_left_out(
     def bent(mpc: Engine, field: Any, message: Any) -> Any:
         return gather(mpc, field, message ^ 1 if mpc in lying else message)
 
-    monkeypatch.setattr(batch, "_valid", noting)
+    monkeypatch.setattr(batch, "_validate", noting)
     monkeypatch.setattr(Engine, "_gather", bent)
     played = Meddling(agreed_on("sum", 4, 4, hold_s=240), [FIRST, {"meter-1": 3.0}, FIRST])
     last = run(played)[-1]

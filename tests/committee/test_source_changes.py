@@ -8,7 +8,7 @@ import msgspec
 import pytest
 
 from tests.support.community import veilgrid
-from veilgrid.committee.server.node import agreed_of
+from veilgrid.committee.server.node import current_queries
 from veilgrid.committee.server.source_changes import SourceAdded, SourceRemoved, load_changes
 from veilgrid.committee.server.source_updates import fetch_changes
 from veilgrid.deploy.settings import Settings, read_settings
@@ -32,7 +32,7 @@ def settings(folder: Path, node: str) -> Settings:
 
 
 def sources(process: Settings) -> dict[str, str]:
-    return {name: "".join(query.rows) for name, query in agreed_of(process).items()}
+    return {name: "".join(query.rows) for name, query in current_queries(process).items()}
 
 
 def test_changes_reach_the_queries_and_leave_the_agreed_files_alone(tmp_path: Path) -> None:

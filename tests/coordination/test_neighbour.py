@@ -15,7 +15,7 @@ from veilgrid.coordination.baselines import central
 from veilgrid.coordination.neighbour.local_problem import polygon, polygon_minimum
 from veilgrid.coordination.neighbour.scheme import NeighbourSettings, plan_neighbour
 from veilgrid.coordination.outcome import Progress, RunStatus
-from veilgrid.coordination.public.float_bytes import floats_of
+from veilgrid.coordination.public.float_bytes import decode_checked_doubles
 from veilgrid.errors import InputError
 from veilgrid.grid.devices import Battery
 from veilgrid.grid.lindistflow import Limits
@@ -298,4 +298,4 @@ def test_polygon_minimum_is_the_minimum(seed: int, reach: float) -> None:
 
 @pytest.mark.parametrize("content", [b"", b"1234567", bytes(8 * 5), np.full(6, np.nan).tobytes()])
 def test_arrays_of_the_wrong_size_or_value_are_rejected(content: bytes) -> None:
-    assert floats_of(content, 2, 3) is None
+    assert decode_checked_doubles(content, 2, 3) is None

@@ -7,7 +7,7 @@ from hypothesis import strategies as st
 from tests.support.strategies import devices, horizons
 from veilgrid.coordination.site_step import SiteStep
 from veilgrid.coordination.storage_step import StorageStep, form_of
-from veilgrid.grid.contract import Charges, charged
+from veilgrid.grid.contract import Charges, add_contract_charges
 from veilgrid.grid.devices import Battery, Generator
 from veilgrid.grid.horizon import Horizon
 from veilgrid.grid.network import BusId
@@ -32,7 +32,9 @@ def sites(draw: st.DrawFn) -> Site:
     if draw(st.booleans()):
         fees = rng.uniform(-5.0, 20.0, (2, count))
         fees[1] = np.maximum(fees[1], -fees[0])
-        site = charged(site, Charges(import_price=fees[0], export_price=fees[1]), horizon, 1.0)
+        site = add_contract_charges(
+            site, Charges(import_price=fees[0], export_price=fees[1]), horizon, 1.0
+        )
     return site
 
 

@@ -13,8 +13,8 @@ from tests.deploy.test_hosted import Owner, hosts, part, settings  # noqa: F401 
 from tests.support.community import Community
 from veilgrid.deploy.daily.transport import serving
 from veilgrid.deploy.gate_closure import present
-from veilgrid.deploy.node.health import Board, StatusServer, ask_health
-from veilgrid.deploy.node.main import EveryDay, OneDay, Options
+from veilgrid.deploy.node.health import StatusRegistry, StatusServer, ask_health
+from veilgrid.deploy.node.main import DailyRunner, DayRunner, Options
 from veilgrid.deploy.node.role import Work
 from veilgrid.deploy.node.serve import serve
 from veilgrid.sealed.site.journal_records import SiteOutcome
@@ -41,8 +41,8 @@ def test_a_site_that_falls_silent_midway_is_named(
     hosts: dict[str, Path],  # noqa: F811
     caplog: pytest.LogCaptureFixture,
 ) -> None:
-    board = Board("party-1", "party")
-    day = OneDay(settings(hosts, "party-1"), OPTIONS, board)
+    board = StatusRegistry("party-1", "party")
+    day = DayRunner(settings(hosts, "party-1"), OPTIONS, board)
     public = {"status": "converged", "excluded": {"1": "it sent nothing"}}
     work = Work(replace(part("day"), is_end=lambda _: True), buses=("grid", "home"))
     day._on_outcome(work, SiteOutcome({}, {}, {}, {}, {}, public))
@@ -61,7 +61,9 @@ def test_a_late_member_learns_that_it_was_left_out(
     monkeypatch.setattr("veilgrid.deploy.node.main.present", lambda *_: turn)
     with serving(community.settings("operator"), community.service.respond):
         community.open(turn, ("site-1", "anna-site"))
-        days = EveryDay(lambda: community.settings("ben-site"), OPTIONS, Board("ben", "site"), 1)
+        days = DailyRunner(
+            lambda: community.settings("ben-site"), OPTIONS, StatusRegistry("ben", "site"), 1
+        )
         assert days.run() == 1
     plan = json.loads((tmp_path / "ben" / "plans" / turn.slug / "ben-site.json").read_text())
     assert (plan["status"], list(plan["left_out"])) == ("left_out", ["home-6"])

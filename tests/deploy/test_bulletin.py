@@ -15,8 +15,8 @@ from tests.support.community import Community, veilgrid
 from veilgrid.cli.deploy.member import member as member_commands
 from veilgrid.deploy.daily import member, operator, transport
 from veilgrid.deploy.daily.bulletin import Request, Response, sign_message, verify_message
-from veilgrid.deploy.daily.register import declare, shape_of
-from veilgrid.deploy.daily.store import membership_changes, settings_under
+from veilgrid.deploy.daily.public_parameters import declare, shape_of
+from veilgrid.deploy.daily.store import membership_changes, settings_for_run
 from veilgrid.deploy.daily.transport import serving
 from veilgrid.deploy.gate_closure import Turn
 from veilgrid.deploy.maintenance import renew_certificate
@@ -57,7 +57,7 @@ def test_prices_reach_everybody_on_a_day_of_25_hours_and_are_estimated_the_day_a
     for node in ("operator", "party-2", *SITES):
         known = community.known(node, LONG, bulletin)
         assert known.public.register.buy / known.registered.base_mva == pytest.approx(prices)
-        sessions.add(session_of(settings_under(community.settings(node), LONG, bulletin), "day"))
+        sessions.add(session_of(settings_for_run(community.settings(node), LONG, bulletin), "day"))
     assert len(sessions) == 1
     publish(community, "2026-10-26T00:00+01:00", [300.0, 301.0])
     inputs = community.open(NEXT, SITES).inputs

@@ -9,7 +9,7 @@ from tests.support.community import veilgrid
 from veilgrid.deploy.daily.calendar import horizon_on, scenario_on
 from veilgrid.deploy.day_files import at_gate_closure, tariff_warnings
 from veilgrid.deploy.gate_closure import Turn
-from veilgrid.deploy.node.sealed_inputs import known_of
+from veilgrid.deploy.node.sealed_inputs import read_sealed_inputs
 from veilgrid.deploy.settings import read_settings
 from veilgrid.scenario.folders import open_scenario
 
@@ -43,6 +43,6 @@ def test_a_fixed_register_keeps_prices_at_their_clock_times_and_warns(tmp_path: 
     expected = open_scenario("six-bus").day().buy[[0, 1, 2, *range(2, 23)]]
     for node in ("party-1", "site-1"):
         settings = read_settings(tmp_path / "grid" / "nodes" / f"{node}.toml")
-        known = known_of(at_gate_closure(settings, turn))
+        known = read_sealed_inputs(at_gate_closure(settings, turn))
         assert known.public.register.buy == pytest.approx(expected)
         assert "no prices were given for 2026-10-25" in tariff_warnings(settings, turn)[0]

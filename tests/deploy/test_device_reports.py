@@ -16,7 +16,7 @@ from veilgrid.deploy.devices.mqtt_topics import (
     schedule_message,
     setpoint_messages,
 )
-from veilgrid.deploy.telemetry import DeviceState, Reports, Step, laid_over, read_reports
+from veilgrid.deploy.telemetry import DeviceState, Reports, Step, apply_reports, read_reports
 from veilgrid.deploy.telemetry import write_reports as write
 from veilgrid.errors import InputError
 from veilgrid.scenario.folders import open_scenario
@@ -97,7 +97,7 @@ def test_the_next_day_begins_with_what_is_reported() -> None:
     reports = Reports(
         {battery.name: DeviceState(0.7), "gone": DeviceState(1.0)}, {roof.name: [*noon, *half]}
     )
-    found = laid_over(scenario, reports)
+    found = apply_reports(scenario, reports)
     own = {one.name: one for one in found.devices}
     assert own[battery.name].energy_initial_mwh == 0.7
     assert own[roof.name].available_mw[12] == pytest.approx(0.735)  # the mean of two half hours

@@ -10,7 +10,13 @@ from pathlib import Path
 import numpy as np
 import pytest
 
-from veilgrid.deploy.devices.meter_inputs import Access, Followed, added, in_file, on_web
+from veilgrid.deploy.devices.meter_inputs import (
+    Access,
+    IntervalMeter,
+    added,
+    file_reader,
+    url_reader,
+)
 from veilgrid.deploy.devices.mqtt_topics import unique_labels
 from veilgrid.deploy.devices.site_signals import signal_payloads, site_signals
 from veilgrid.grid.contract import Contract
@@ -57,13 +63,13 @@ def state(path: Path, value: float, unit: str, age: timedelta = timedelta(0)) ->
 
 def test_home_assistant_states_count_with_their_unit_and_age(tmp_path: Path) -> None:
     paths = state(tmp_path / "a", 3200, "W"), state(tmp_path / "b", 1.5, "kW")
-    meters = [in_file(path, "state") for path in paths]
+    meters = [file_reader(path, "state") for path in paths]
     assert added(meters, "kW")().value == pytest.approx(4.7)
     assert "W and kW" in added(meters)().problem
     assert "cannot be converted" in added(meters, "kWh")().problem
-    assert Followed(added(meters[:1])).at(0, 600) == 3200
+    assert IntervalMeter(added(meters[:1])).at(0, 600) == 3200
     state(paths[0], 3200, "W", timedelta(days=1))
-    assert Followed(added(meters[:1])).at(0, 600) is None
+    assert IntervalMeter(added(meters[:1])).at(0, 600) is None
 
 
 @pytest.mark.parametrize(
@@ -79,6 +85,6 @@ def test_a_truncated_body_is_no_reading(rest: bytes) -> None:
     with socketserver.TCPServer(("127.0.0.1", 0), Meter) as server:
         thread = threading.Thread(target=server.handle_request)
         thread.start()
-        reading = on_web(f"http://127.0.0.1:{server.server_address[1]}/", None, Access())()
+        reading = url_reader(f"http://127.0.0.1:{server.server_address[1]}/", None, Access())()
         thread.join()
     assert "truncated" in reading.problem

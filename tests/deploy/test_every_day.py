@@ -16,18 +16,18 @@ from veilgrid.coordination.baselines import central
 from veilgrid.deploy import scaffold
 from veilgrid.deploy.day_files import (
     at_gate_closure,
-    keep_plan,
     last_plan,
-    measured_in,
+    read_measured_energy,
     reports_folder,
+    store_plan,
 )
 from veilgrid.deploy.devices.agent import AgreedPlans, DeviceAgent
 from veilgrid.deploy.devices.http import device_handler
 from veilgrid.deploy.gate_closure import Turn, findings, following, present
-from veilgrid.deploy.node.health import Board, ThreadServer
+from veilgrid.deploy.node.health import StatusRegistry, ThreadServer
 from veilgrid.deploy.node.imbalance_settlement import settle_past_days, settled
-from veilgrid.deploy.node.intraday_replan import begun, with_past
-from veilgrid.deploy.node.main import EveryDay, Options
+from veilgrid.deploy.node.intraday_replan import begun, fix_elapsed_intervals
+from veilgrid.deploy.node.main import DailyRunner, Options
 from veilgrid.deploy.node.role import planned
 from veilgrid.deploy.settings import DeploymentFile, Settings, read_settings
 from veilgrid.errors import InputError
@@ -98,7 +98,7 @@ def plan_of(day: Day, base_mva: float) -> list[dict[str, object]]:
 def opened(settings: Settings) -> tuple[Day, float]:
     scenario = open_scenario(settings.scenario)
     base_mva = scenario.network.base_mva
-    return with_past(settings, scenario.day(), base_mva), base_mva
+    return fix_elapsed_intervals(settings, scenario.day(), base_mva), base_mva
 
 
 def battery(settings: Settings) -> Battery:
@@ -110,7 +110,7 @@ def test_a_battery_begins_the_day_where_the_last_one_left_it(owner: Settings) ->
     first = at_gate_closure(owner, FIRST)
     day, base_mva = opened(first)
     sites = plan_of(day, base_mva)
-    keep_plan(first, sites)
+    store_plan(first, sites)
     left = {
         device["device"]: device["energy_mwh"][-1]
         for site in sites
@@ -143,7 +143,7 @@ def test_the_rest_of_a_day_is_planned_from_what_was_measured(owner: Settings) ->
     first = at_gate_closure(owner, FIRST)
     day, base_mva = opened(first)
     sites = plan_of(day, base_mva)
-    keep_plan(first, sites)
+    store_plan(first, sites)
     again = Turn(3.0, FIRST.day, "14:00")
     name = battery(first).name
     (before,) = [d for s in sites for d in s["devices"] if d["device"] == name]  # type: ignore[attr-defined]
@@ -169,7 +169,7 @@ def test_a_day_that_failed_is_planned_anew_when_everybody_raises_its_run(
 ) -> None:
     """Nobody waits for tomorrow because one party was away for two minutes."""
     options = Options(wait_s=1, linger_s=0, stays=True, out=None)
-    days = EveryDay(lambda: read_settings(owner.path), options, Board("site-1", "site"))
+    days = DailyRunner(lambda: read_settings(owner.path), options, StatusRegistry("site-1", "site"))
     planned: list[tuple[str, int]] = []
 
     def plan(turn: Turn) -> int:
@@ -191,7 +191,7 @@ def test_meters_are_settled_at_the_stated_price_and_payments_sum_to_zero(owner: 
     first = at_gate_closure(owner, FIRST)
     day, base_mva = opened(first)
     sites = plan_of(day, base_mva)
-    keep_plan(first, sites)
+    store_plan(first, sites)
     buses = [str(site.name) for site in day.sites]
     flowed = {
         name: (np.asarray(one["kept"]["load_p"]) - site.inject_p @ np.asarray(one["kept"]["x"]))  # type: ignore[index]
@@ -225,7 +225,7 @@ def test_meters_are_settled_at_the_stated_price_and_payments_sum_to_zero(owner: 
 def _agreed(owner: Settings, turn: Turn) -> list[dict[str, object]]:
     settings = at_gate_closure(owner, turn)
     sites = plan_of(*opened(settings))
-    keep_plan(settings, sites)
+    store_plan(settings, sites)
     return sites
 
 
@@ -298,7 +298,7 @@ def test_devices_follow_the_newest_plan_and_their_reports_go_into_the_next(owner
         forecast = {"start": "2026-06-02T12:00+02:00", "minutes": 60, "kw": [77]}
         assert device.post(f"/{sun}/forecast/set", json=forecast).status_code == 200
     again = Turn(3.0, FIRST.day, "14:00")
-    assert measured_in(at_gate_closure(owner, again).data_folder) == {name: 0.321}
+    assert read_measured_energy(at_gate_closure(owner, again).data_folder) == {name: 0.321}
     newest = _agreed(owner, again)
     assert last_plan(owner, FIRST.day, SECOND) == newest
     _agreed(owner, SECOND)

@@ -13,8 +13,8 @@ import pytest
 
 from tests.support.free_ports import free_ports
 from veilgrid.deploy import scaffold
-from veilgrid.deploy.node.health import Board, StatusServer, ask_health
-from veilgrid.deploy.node.serve import Manners, Part, serve
+from veilgrid.deploy.node.health import StatusRegistry, StatusServer, ask_health
+from veilgrid.deploy.node.serve import Part, ServeOptions, serve
 from veilgrid.deploy.settings import Settings, read_settings
 from veilgrid.errors import OtherRun, SetupError, Unreachable
 from veilgrid.machine import START, Decide, Effect, Event, Persist, TimerFired
@@ -41,10 +41,10 @@ class Owner:
 
     lines: list[str] = field(default_factory=list)
     outcomes: list[Any] = field(default_factory=list)
-    board: Board = field(default_factory=lambda: Board("x", "party"))
+    board: StatusRegistry = field(default_factory=lambda: StatusRegistry("x", "party"))
 
-    def manners(self, wait_s: float) -> Manners:
-        return Manners(
+    def manners(self, wait_s: float) -> ServeOptions:
+        return ServeOptions(
             wait_s=wait_s,
             linger_s=0.3,
             stays=False,

@@ -6,12 +6,12 @@ import numpy as np
 
 from tests.support.households import home, series
 from veilgrid.coordination.baselines import central as solve_convex
-from veilgrid.coordination.baselines import chosen_alone, with_own_rule_choices
-from veilgrid.coordination.integer_choices import is_broken
+from veilgrid.coordination.baselines import fix_rule_decisions, plan_site_alone
+from veilgrid.coordination.integer_choices import violates_decisions
 from veilgrid.deploy.daily.calendar import moved
 from veilgrid.deploy.node.intraday_replan import fixed
 from veilgrid.grid.lindistflow import Limits
-from veilgrid.plan.carry_over import begun_after
+from veilgrid.plan.carry_over import start_after_day
 
 SIZES = {"charge_max_kw": 5, "discharge_max_kw": 5, "energy_max_kwh": 10}
 CAR = {"device": "car", "kind": "battery", **SIZES, "window_start": "18:00", "window_end": "07:00"}
@@ -25,7 +25,7 @@ def test_an_overnight_window_keeps_its_times_on_another_date() -> None:
 
 
 def test_a_car_arrives_with_the_energy_of_its_files() -> None:
-    following = begun_after(home([CAR]), {"car": 0.009}, "yesterday")
+    following = start_after_day(home([CAR]), {"car": 0.009}, "yesterday")
     assert following.devices[0].energy_initial_mwh == 0.0
     assert "is a car" in str(following.remarks[-1])
 
@@ -35,9 +35,9 @@ def test_a_single_convex_run_keeps_a_minimum_run() -> None:
     cells = {"window_start": 0, "window_end": 4, "min_run_minutes": 120}
     tariff = series(buy=[0.1, 0.3, 0.1, 0.4], sell=[0.0] * 4)
     day = home([dryer | cells], 4, tariff=tariff).day()
-    for problem, is_kept in ((day, False), (with_own_rule_choices(day), True)):
+    for problem, is_kept in ((day, False), (fix_rule_decisions(day), True)):
         setpoints = solve_convex(problem, Limits.of(day.network)).setpoints
-        assert is_broken(day.sites[1], setpoints[1]) is not is_kept
+        assert violates_decisions(day.sites[1], setpoints[1]) is not is_kept
 
 
 def test_a_new_forecast_does_not_make_past_charging_break_the_grid_rule() -> None:
@@ -46,9 +46,9 @@ def test_a_new_forecast_does_not_make_past_charging_break_the_grid_rule() -> Non
     sun = series(roof=[1.0, 0.0, 0.0, 0.0])
     before = home(devices, 4, available_kw=sun).day()
     site = before.sites[1]
-    x = chosen_alone(before, site)
+    x = plan_site_alone(before, site)
     assert x[4] > 0.0
     after = home(devices, 4, available_kw=sun, load_p_kw=series(home=[2.0] * 4)).day()
     kept = {"x": x, "load_p": site.load_p, "load_q": site.load_q}
-    again = chosen_alone(after, fixed(after.sites[1], kept, 1, {}, 1.0))
+    again = plan_site_alone(after, fixed(after.sites[1], kept, 1, {}, 1.0))
     np.testing.assert_allclose(again[4], x[4])

@@ -7,7 +7,7 @@ import numpy as np
 import pytest
 
 from veilgrid.deploy import scaffold
-from veilgrid.deploy.day_files import at_gate_closure, keep_plan
+from veilgrid.deploy.day_files import at_gate_closure, store_plan
 from veilgrid.deploy.gate_closure import Turn
 from veilgrid.deploy.node import imbalance_settlement
 from veilgrid.deploy.node.imbalance_settlement import settle_past_days, settling_in_background
@@ -47,7 +47,7 @@ def site(tmp_path):
     settings = read_settings(tmp_path / "grid" / "nodes" / "site-1.toml")
     base_mva = scenario.network.base_mva
     sites = [planned(s, s.uncontrolled, base_mva, payment=0.0, cost_alone=0.0) for s in day.sites]
-    keep_plan(at_gate_closure(settings, Turn(0.0, DAY)), sites)
+    store_plan(at_gate_closure(settings, Turn(0.0, DAY)), sites)
     (settings.own_folder / DAY).mkdir()
     return settings
 

@@ -13,7 +13,7 @@ import pytest
 
 from tests.support.community import veilgrid
 from veilgrid.deploy.enrolment import decode_request, install_bundle, party_keys
-from veilgrid.deploy.node.sealed_inputs import known_of
+from veilgrid.deploy.node.sealed_inputs import read_sealed_inputs
 from veilgrid.deploy.preflight import check_files
 from veilgrid.deploy.settings import read_deployment, read_settings
 from veilgrid.errors import InputError, SetupError
@@ -70,7 +70,7 @@ def test_every_host_is_ready_from_one_file(hosts: dict[str, Path]) -> None:
         for node in local:
             settings = read_settings(hosts[host] / "nodes" / f"{node}.toml")
             assert check_files(settings, now_s) == []
-            assert known_of(settings).day == "six-bus"
+            assert read_sealed_inputs(settings).day == "six-bus"
     sites = read_settings(hosts["coop"] / "nodes" / "coop-site.toml").me.buses
     assert sites == ("farm", "village")
 
@@ -213,5 +213,5 @@ def test_no_bundle_changes_a_members_data(hosts: dict[str, Path], tmp_path: Path
         output = veilgrid("join", coop, dso / "bundles" / "coop.bundle")
         assert {path: path.read_bytes() for path in (*own.rglob("*.*"), config)} == before
     assert "was not changed" in output
-    register = known_of(read_settings(config)).public.register
+    register = read_sealed_inputs(read_settings(config)).public.register
     assert register.buy == pytest.approx(open_scenario(dearer).day().buy)

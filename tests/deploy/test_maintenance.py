@@ -14,13 +14,13 @@ from prometheus_client import CollectorRegistry
 
 from tests.support.community import Community, veilgrid
 from tests.support.free_ports import free_ports
-from veilgrid.committee.server.node import agreed_of
+from veilgrid.committee.server.node import current_queries
 from veilgrid.deploy.daily.operator import BulletinService
 from veilgrid.deploy.daily.transport import serving
 from veilgrid.deploy.gate_closure import Turn
-from veilgrid.deploy.maintenance import maintained, prune
+from veilgrid.deploy.maintenance import background_maintenance, prune
 from veilgrid.deploy.next_day import with_keys
-from veilgrid.deploy.node.health import Board
+from veilgrid.deploy.node.health import StatusRegistry
 from veilgrid.deploy.preflight import check_files
 from veilgrid.deploy.settings import read_settings
 from veilgrid.errors import InputError
@@ -42,9 +42,11 @@ def test_old_journals_are_pruned_and_plans_stay_for_settlement(tmp_path: Path) -
         (settings.state_folder / name).touch()
         os.utime(settings.state_folder / name, (0, (1000 - days) * DAY_S))
     assert [path.name for path in prune(settings, 1000 * DAY_S)] == ["old.journal", "b.json"]
-    board, registry = Board("site-1", "site"), CollectorRegistry()
+    board, registry = StatusRegistry("site-1", "site"), CollectorRegistry()
     registry.register(board)
-    with maintained(settings, lambda expiry: board.update(certificate_expires_s=expiry)):
+    with background_maintenance(
+        settings, lambda expiry: board.update(certificate_expires_s=expiry)
+    ):
         expiry_s = registry.get_sample_value("veilgrid_certificate_expiry_timestamp_seconds")
     assert round((expiry_s - time.time()) / DAY_S) == 30
 
@@ -117,9 +119,9 @@ def test_a_community_of_the_second_release_is_upgraded_and_takes_new_members(
     membership = committee / "deployment.toml"
     membership.write_text(with_keys(membership.read_text(), {"changing_sources": "true"}))
     veilgrid("committee", "add", committee, *source)
-    assert list(agreed_of(read_settings(committee / "nodes" / "coordinator.toml"))[""].rows) == [
-        *"abcd"
-    ]
+    assert list(
+        current_queries(read_settings(committee / "nodes" / "coordinator.toml"))[""].rows
+    ) == [*"abcd"]
 
 
 def test_service_files_quote_paths_and_mount_only_own_keys(tmp_path: Path) -> None:

@@ -10,7 +10,7 @@ import veilgrid
 from veilgrid.cli import cli
 from veilgrid.deploy import next_day
 from veilgrid.deploy.node.role import day_of
-from veilgrid.deploy.node.sealed_inputs import known_of
+from veilgrid.deploy.node.sealed_inputs import read_sealed_inputs
 from veilgrid.deploy.settings import read_deployment, read_settings
 from veilgrid.errors import InputError, SetupError
 
@@ -62,7 +62,7 @@ def test_a_sealed_day_follows_another_with_the_same_keys(tmp_path: Path, tomorro
     whole = veilgrid.open_scenario(tomorrow).day()
     for node in ("party-2", "operator", "site-1", "site-2", "site-3"):
         settings = read_settings(folder / "nodes" / f"{node}.toml")
-        known = known_of(settings)
+        known = read_sealed_inputs(settings)
         assert day_of(settings, known.day) == "tomorrow run 2"
         assert known.public.register.buy == pytest.approx(whole.buy)
         expected = veilgrid.open_scenario("six-bus").day() if node == "site-2" else whole
@@ -114,10 +114,10 @@ def test_a_crash_on_the_way_leaves_a_deployment_that_says_what_is_wrong(
     done = invoke("init", str(folder), "--next-day", "--scenario", str(tomorrow))
     assert "No space left" in str(done.exception)
     with pytest.raises(SetupError, match="is not the register"):
-        known_of(read_settings(folder / "nodes" / "party-1.toml"))
+        read_sealed_inputs(read_settings(folder / "nodes" / "party-1.toml"))
     monkeypatch.undo()
     assert invoke("init", str(folder), "--next-day", "--scenario", str(tomorrow)).exit_code == 0
-    assert known_of(read_settings(folder / "nodes" / "party-1.toml")).day == "tomorrow"
+    assert read_sealed_inputs(read_settings(folder / "nodes" / "party-1.toml")).day == "tomorrow"
     shutil.rmtree(folder)
 
 

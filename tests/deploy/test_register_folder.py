@@ -17,7 +17,7 @@ from tests.support.small_day import small_scenario
 from veilgrid.cli import cli
 from veilgrid.coordination.public.public_day import PublicDay, costs_alone
 from veilgrid.coordination.public.serialise import pack_public
-from veilgrid.deploy.node.sealed_inputs import known_of
+from veilgrid.deploy.node.sealed_inputs import read_sealed_inputs
 from veilgrid.deploy.settings import read_settings
 from veilgrid.errors import InputError, SetupError
 from veilgrid.grid.lindistflow import Limits
@@ -59,7 +59,7 @@ def test_each_process_of_sites_gets_its_own_problems_and_no_other_numbers(folder
     seen = set()
     for number in (1, 2, 3):
         settings = read_settings(folder / "nodes" / f"site-{number}.toml")
-        known = known_of(settings)
+        known = read_sealed_inputs(settings)
         assert {str(site.name) for site in known.sites.values()} == set(settings.me.buses)
         for bus, site in known.sites.items():
             expected = whole.sites[bus]
@@ -82,7 +82,7 @@ def test_everybody_else_reads_the_register_alone(folder: Path) -> None:
     day = veilgrid.open_scenario("six-bus").day()
     public = pack_public(PublicDay.of(day, Limits.of(day.network)))
     for node in ("party-1", "party-3", "operator"):
-        known = known_of(read_settings(folder / "nodes" / f"{node}.toml"))
+        known = read_sealed_inputs(read_settings(folder / "nodes" / f"{node}.toml"))
         assert (known.day, dict(known.sites)) == ("six-bus", {})
         assert pack_public(known.public) == public
 
@@ -120,7 +120,7 @@ def test_an_owner_may_change_every_number_but_not_what_is_registered(folder: Pat
     edit(
         devices, "battery-village,village,battery,,,0,10,", "battery-village,village,battery,,,0,7,"
     )
-    known = known_of(read_settings(folder / "nodes" / "site-2.toml"))
+    known = read_sealed_inputs(read_settings(folder / "nodes" / "site-2.toml"))
     village = known.sites[list(known.buses).index("village")]
     assert 7.0 in np.round(village.linear, 9)
     edit(devices, "wind-farm,farm,wind,,0.5,0,5,0", "wind-farm,farm,wind,,0.5,0,5,3")
@@ -160,10 +160,10 @@ def test_a_directory_without_the_files_it_names_says_which(folder: Path) -> None
     octets = register.read_bytes()
     register.write_bytes(octets[:-1] + bytes([octets[-1] ^ 1]))
     with pytest.raises(SetupError, match="is not the register"):
-        known_of(settings)
+        read_sealed_inputs(settings)
     register.unlink()
     with pytest.raises(SetupError, match="cannot be read"):
-        known_of(settings)
+        read_sealed_inputs(settings)
 
 
 def test_what_is_no_register_is_said_so() -> None:

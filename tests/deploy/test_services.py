@@ -13,10 +13,10 @@ from tests.support.community import veilgrid
 from veilgrid.deploy.daily.bulletin import Bulletin, DayInputs
 from veilgrid.deploy.daily.calendar import horizon_on
 from veilgrid.deploy.daily.store import save_record
-from veilgrid.deploy.day_files import at_gate_closure, forecast_errors_in, keep_plan
+from veilgrid.deploy.day_files import at_gate_closure, read_forecast_errors, store_plan
 from veilgrid.deploy.devices.agent import AgreedPlans
 from veilgrid.deploy.gate_closure import Turn
-from veilgrid.deploy.node.health import Board
+from veilgrid.deploy.node.health import StatusRegistry
 from veilgrid.deploy.node.role import planned
 from veilgrid.deploy.service.bills import Archive, own_readings
 from veilgrid.deploy.service.controller import Controller
@@ -110,7 +110,7 @@ def test_the_bid_is_the_forecast_that_the_history_folder_gives(site: Settings) -
     loads = open_scenario(closed.data_folder).load_p_mw
     assert loads == pytest.approx(expected.scenario.load_p_mw)
     row = [bus.name for bus in typical.network.buses].index("home-2")
-    errors = forecast_errors_in(closed.data_folder)["home-2"]
+    errors = read_forecast_errors(closed.data_folder)["home-2"]
     assert errors.any()
     assert errors == pytest.approx(expected.net_errors[row])
 
@@ -190,7 +190,7 @@ def test_the_controller_falls_back_from_sums_to_its_meter_and_then_to_the_plan(
     scenario = open_scenario(closed.data_folder)
     home = next(one for one in scenario.day().sites if one.name == "home-1")
     base_mva = scenario.network.base_mva
-    keep_plan(closed, [planned(home, home.uncontrolled, base_mva, payment=0, cost_alone=0)])
+    store_plan(closed, [planned(home, home.uncontrolled, base_mva, payment=0, cost_alone=0)])
     now_s = [scenario.horizon.local_time(3).timestamp()]
     status = ServiceStatus()
     controller = Controller(site, lambda: now_s[0], status)
@@ -244,7 +244,7 @@ def test_the_community_price_needs_a_unit_and_a_daily_deployment(tmp_path: Path)
 
 def test_failing_live_sums_make_the_operator_unhealthy(folder: Path, tmp_path: Path) -> None:
     settings = read_settings(folder / "nodes" / "operator.toml")
-    directory, board, now_s = Directory(settings), Board("operator", "operator"), [100.0]
+    directory, board, now_s = Directory(settings), StatusRegistry("operator", "operator"), [100.0]
     sites = {name: replace(directory.entries["site-1"], node=name) for name in "abc"}
     directory.entries |= sites
     peers, archive = {*sites, *directory.parties}, Archive(tmp_path, dict)
@@ -273,7 +273,7 @@ def test_a_stored_envelope_limits_the_controller_and_is_served(site: Settings) -
     scenario = open_scenario(closed.data_folder)
     home = next(model for model in scenario.day().sites if model.name == "home-1")
     base_mva, now_s = scenario.network.base_mva, scenario.horizon.local_time(13).timestamp()
-    keep_plan(closed, [planned(home, home.uncontrolled, base_mva, payment=0, cost_alone=0)])
+    store_plan(closed, [planned(home, home.uncontrolled, base_mva, payment=0, cost_alone=0)])
     controller = Controller(site, lambda: now_s)
     controller.step()
     # Import may grow to the end of its path, and export to half of the plan.

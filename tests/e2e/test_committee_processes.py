@@ -29,8 +29,8 @@ from veilgrid.mpc.session.run_local import (
 )
 from veilgrid.runtime.journal import _FILE_HEADER as EMPTY_JOURNAL
 from veilgrid.runtime.simulator import canary_forms
+from veilgrid.runtime.supervisor.deployment import Deployment
 from veilgrid.runtime.supervisor.spec import ProcessSpec
-from veilgrid.runtime.supervisor.supervisor import Deployment
 
 PATHS = [Path(__file__).parents[2]]
 SECRETS = {"ada": 771_234_567, "bob": 772_345_678, "eve": 773_456_789}

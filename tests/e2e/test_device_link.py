@@ -20,7 +20,7 @@ from paho.mqtt.enums import CallbackAPIVersion
 
 from tests.deploy.test_device_reports import BATTERY
 from veilgrid.deploy.devices.agent import DeviceAgent
-from veilgrid.deploy.devices.meter_inputs import OnTopic
+from veilgrid.deploy.devices.meter_inputs import TopicReader
 from veilgrid.deploy.devices.mqtt_link import DeviceLink
 from veilgrid.deploy.devices.mqtt_topics import Schedule
 from veilgrid.deploy.mqtt import Broker
@@ -177,7 +177,7 @@ def test_a_wrong_authority_is_named(broker: Broker, tmp_path: Path) -> None:
     with mosquitto(broker, tmp_path, f"certfile {keys.certificate}\nkeyfile {keys.key}\n"):
         with pytest.raises(TransportError, match="certificate that is not trusted"):
             publish_once(broker, tmp_path, battery("a"))
-        with contextlib.closing(OnTopic(broker, "meter", None)) as meter:
+        with contextlib.closing(TopicReader(broker, "meter", None)) as meter:
             eventually(lambda: "not trusted" in meter().problem)
     gc.collect()
 
@@ -185,7 +185,7 @@ def test_a_wrong_authority_is_named(broker: Broker, tmp_path: Path) -> None:
 def test_a_retained_reading_is_not_fresh(broker: Broker, tmp_path: Path) -> None:
     with mosquitto(broker, tmp_path), observer(broker) as (client, _):
         client.publish("meter", "7", qos=1, retain=True).wait_for_publish()
-        with contextlib.closing(OnTopic(broker, "meter", None)) as meter:
+        with contextlib.closing(TopicReader(broker, "meter", None)) as meter:
             eventually(lambda: "retained" in meter().problem)
             client.publish("meter", "8", retain=True)
             eventually(lambda: meter().value == 8)

@@ -15,12 +15,12 @@ import pytest
 
 from tests.e2e.test_node import MACHINES, agreeing, spec
 from tests.support.sealed_days import small
-from veilgrid.bench.latency import check_model, predicted
+from veilgrid.bench.latency import check_model, predict_seconds
 from veilgrid.bench.network_namespaces import Namespaces, apart
 from veilgrid.errors import SetupError
 from veilgrid.machine import NodeId
+from veilgrid.runtime.supervisor.deployment import Deployment, run_processes
 from veilgrid.runtime.supervisor.in_process import run_in_process
-from veilgrid.runtime.supervisor.supervisor import Deployment, run_processes
 from veilgrid.runtime.supervisor.wiring import Relays
 
 WAYS = ("relays", "namespaces")
@@ -134,7 +134,7 @@ def test_a_sealed_day_converges_at_a_distance_and_is_compared_with_the_model(by:
     [row] = rows
     assert row["status"] == "converged"
     assert row["trips"] > 0
-    expected = predicted(mean(row["loopback_seconds"]), row["trips"], row["round_trip_ms"])
+    expected = predict_seconds(mean(row["loopback_seconds"]), row["trips"], row["round_trip_ms"])
     assert row["peer"] == pytest.approx(expected)
     if os.environ.get("VEILGRID_QUIET_MACHINE"):
         assert row["ours"] > row["trips"] * 0.01, "no message travels faster than its link"
@@ -142,4 +142,4 @@ def test_a_sealed_day_converges_at_a_distance_and_is_compared_with_the_model(by:
 
 
 def test_the_model_adds_half_a_round_trip_a_message() -> None:
-    assert predicted(3.0, 100, 20.0) == 4.0
+    assert predict_seconds(3.0, 100, 20.0) == 4.0

@@ -9,8 +9,8 @@ from veilgrid.ledger.pbft.messages import Accusation, Anchored, CaughtUp, Confir
 from veilgrid.ledger.workload import Load, configuration_of
 from veilgrid.machine import NodeId
 from veilgrid.runtime.audit_log import load_signer
+from veilgrid.runtime.supervisor.deployment import Deployment
 from veilgrid.runtime.supervisor.spec import ProcessSpec
-from veilgrid.runtime.supervisor.supervisor import Deployment
 
 OUTCOMES = Confirmed | Anchored | CaughtUp | Accusation | Diverged
 VALIDATORS = [NodeId(f"validator-{index}") for index in range(1, 5)]

@@ -16,9 +16,9 @@ from veilgrid.errors import RunAborted, SetupError
 from veilgrid.machine import NodeId
 from veilgrid.runtime.audit_log import read_audit
 from veilgrid.runtime.supervisor import fork_server
+from veilgrid.runtime.supervisor.deployment import RESTARTS_MAX, Deployment, run_processes
 from veilgrid.runtime.supervisor.in_process import run_in_process
 from veilgrid.runtime.supervisor.spec import ProcessSpec
-from veilgrid.runtime.supervisor.supervisor import RESTARTS_MAX, Deployment, run_processes
 
 MACHINES = Path(__file__).parents[2]
 MESSAGES = "tests.support.node_machines:MESSAGES"
@@ -227,7 +227,7 @@ def test_processes_end_when_their_supervisor_dies(tmp_path: Path) -> None:
 import sys, time
 sys.path.insert(0, {str(MACHINES)!r})
 from tests.e2e.test_node import agreeing, MACHINES
-from veilgrid.runtime.supervisor.supervisor import Deployment
+from veilgrid.runtime.supervisor.deployment import Deployment
 from pathlib import Path
 deployment = Deployment(agreeing(2, 10**9), folder=Path({str(tmp_path)!r}), import_paths=[MACHINES])
 deployment.start()

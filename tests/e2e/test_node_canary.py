@@ -14,9 +14,9 @@ from veilgrid.pki import Authority
 from veilgrid.runtime.audit_log import AuditLog
 from veilgrid.runtime.codec import Codec
 from veilgrid.runtime.simulator import canary_forms
+from veilgrid.runtime.supervisor.deployment import Deployment
 from veilgrid.runtime.supervisor.in_process import run_in_process
 from veilgrid.runtime.supervisor.spec import ProcessSpec
-from veilgrid.runtime.supervisor.supervisor import Deployment
 from veilgrid.runtime.transport import Endpoint, Peer
 from veilgrid.secret import Secret, SystemRandomness
 

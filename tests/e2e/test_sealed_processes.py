@@ -12,7 +12,7 @@ from veilgrid.deploy.local.sealed import Participants, sealed_specs
 from veilgrid.grid.day import Day
 from veilgrid.grid.lindistflow import Limits
 from veilgrid.machine import NodeId
-from veilgrid.runtime.supervisor.supervisor import Deployment
+from veilgrid.runtime.supervisor.deployment import Deployment
 from veilgrid.sealed.messages import Collected, DayEnded, Stopped
 from veilgrid.sealed.scheme import SITES
 from veilgrid.sealed.site.journal_records import SiteOutcome

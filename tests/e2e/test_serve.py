@@ -18,7 +18,7 @@ from urllib.parse import urlsplit
 import pytest
 
 from veilgrid.cli import cli
-from veilgrid.deploy.node.health import Board, StatusServer
+from veilgrid.deploy.node.health import StatusRegistry, StatusServer
 
 SERVE = [sys.executable, "-m", "veilgrid", "serve"]
 
@@ -94,7 +94,7 @@ def test_a_deployment_is_watched_while_the_server_runs(tmp_path: Path) -> None:
     grid = tmp_path / "grid"
     arguments = ["init", str(grid), "--scenario", "six-bus", "--scheme", "sealed"]
     assert cli.main(arguments, standalone_mode=False) == 0
-    board = Board("site-1", "site")
+    board = StatusRegistry("site-1", "site")
     board.update(day="six-bus", state="planning")
     with StatusServer(board, "127.0.0.1:0") as server:
         for file in (grid / "nodes").glob("*.toml"):

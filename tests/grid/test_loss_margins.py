@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 from tests.support.strategies import networks
 from veilgrid.grid.ac_power_flow import ac_flow
 from veilgrid.grid.lindistflow import Limits, flows
-from veilgrid.grid.loss_margins import corrected, margin_pu, rating_share, with_whole_ratings
+from veilgrid.grid.loss_margins import margin_pu, rating_share, tighten_limits, with_whole_ratings
 from veilgrid.grid.network import Branch, Bus, BusId, Network
 
 seeds = st.integers(0, 2**32 - 1)
@@ -32,7 +32,7 @@ def test_a_plan_that_fails_the_ac_check_violates_the_tightened_limits(
     """Otherwise replanning would return the same plan forever."""
     network = replace(network, voltage_margin_pu=0.0)
     demand_p, demand_q, exact = random_demands(network, seed, scale)
-    limits = corrected(network, Limits.of(network), demand_p, demand_q)
+    limits = tighten_limits(network, Limits.of(network), demand_p, demand_q)
     excess = limits.excess(flows(network.tree, demand_p, demand_q))
     count = len(network.buses)
     others = np.arange(count) != network.tree.root
@@ -49,8 +49,8 @@ def test_a_plan_that_fails_the_ac_check_violates_the_tightened_limits(
 def test_limits_only_become_narrower(network: Network, seed: int, scale: float) -> None:
     """The network's margin must hold even where the AC voltage is better than LinDistFlow's."""
     demand_p, demand_q, _ = random_demands(network, seed, scale)
-    first = corrected(network, Limits.of(network), demand_p, demand_q)
-    second = corrected(network, first, 0.5 * demand_p, 0.5 * demand_q)
+    first = tighten_limits(network, Limits.of(network), demand_p, demand_q)
+    second = tighten_limits(network, first, 0.5 * demand_p, 0.5 * demand_q)
     assert first.correction is not None
     assert second.correction is not None
     for part, later in zip(first.correction, second.correction, strict=True):
@@ -70,7 +70,7 @@ def test_a_plan_on_its_limit_by_ac_is_on_the_corrected_limit(network: Network, s
     touched = replace(
         network, voltage_min_pu=float(exact.magnitude[bus, interval]), voltage_margin_pu=0.0
     )
-    limits = corrected(touched, Limits.of(touched), demand_p, demand_q)
+    limits = tighten_limits(touched, Limits.of(touched), demand_p, demand_q)
     excess = limits.excess(flows(touched.tree, demand_p, demand_q))
     linear = flows(touched.tree, demand_p, demand_q).voltage_squared[bus, interval]
     assume(linear > exact.magnitude[bus, interval] ** 2)  # Else LinDistFlow is the stricter one.
@@ -101,7 +101,7 @@ def test_a_branch_may_carry_its_whole_rating_in_ac_and_no_more(share: float, ang
     carried = float(ac_flow(network.tree, *demand).loading.max())
     rated = replace(network.branches[0], rating_mva=carried / share)
     touched = replace(network, branches=(rated,))
-    limits = corrected(touched, with_whole_ratings(Limits.of(touched)), *demand)
+    limits = tighten_limits(touched, with_whole_ratings(Limits.of(touched)), *demand)
     excess = float(limits.excess(flows(touched.tree, *demand)).max())
     wide = carried / share * (share - 1.0)
     assert excess == pytest.approx(wide, abs=0.005 * abs(wide) + 3e-6)

@@ -11,7 +11,7 @@ from scipy import sparse
 from tests.masked.test_masked import LIAR, SIX, gap_to_central, liars, plain_answers, yingkou
 from veilgrid.coordination import site_step
 from veilgrid.coordination.coordinator import Balance, ExchangeState, Metric
-from veilgrid.coordination.loop import Ask, LocalSites, coordinate, without
+from veilgrid.coordination.loop import LocalSites, SubproblemKind, coordinate, without
 from veilgrid.coordination.neighbour import _site
 from veilgrid.coordination.neighbour.local_problem import Targets
 from veilgrid.coordination.neighbour.scheme import EdgeSettings, NeighbourSettings, plan_neighbour
@@ -100,9 +100,11 @@ def test_the_whole_run_is_that_of_neighbours_who_solve_for_themselves(monkeypatc
     first, members = seen[0], [day.sites[i] for i in day.flexible]
 
     class Replayed(LocalSites):
-        def answer(self, question: Ask, offer: ExchangeState, iteration: int) -> SiteAnswer:
+        def answer(
+            self, question: SubproblemKind, offer: ExchangeState, iteration: int
+        ) -> SiteAnswer:
             result = super().answer(question, offer, iteration)
-            if question is not Ask.TARIFF:
+            if question is not SubproblemKind.TARIFF:
                 return result
             local = [
                 x[: len(site.linear)] for x, site in zip(first.solutions, members, strict=True)

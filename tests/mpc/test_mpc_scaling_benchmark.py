@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from veilgrid.bench.mpc import measured
-from veilgrid.bench.scaling import BEGIN, END, PICTURE, SIZES, drawing, start_up, table, update
+from veilgrid.bench.scaling import BEGIN, END, PICTURE, SIZES, plot_svg, start_up, table, update
 from veilgrid.errors import InputError
 from veilgrid.mpc.session.workload import Workload
 
@@ -42,7 +42,7 @@ ROWS = [
 
 
 def test_the_plot_holds_every_point_in_every_panel() -> None:
-    root = ET.fromstring(drawing(ROWS))  # noqa: S314 - our own text
+    root = ET.fromstring(plot_svg(ROWS))  # noqa: S314 - our own text
     points = len(ROWS) - 1
     assert len(root.findall(f"{SVG}circle")) == 3 * points
     assert len(root.findall(f"{SVG}polyline")) == 3 * len(SIZES)
@@ -52,12 +52,12 @@ def test_the_plot_holds_every_point_in_every_panel() -> None:
     ]
     assert all(0 < index < width for index in indices)
     assert all(0 < float(entry.attrib["cy"]) < height for entry in root.findall(f"{SVG}circle"))
-    assert len(drawing(ROWS)) < 100_000
+    assert len(plot_svg(ROWS)) < 100_000
 
 
 def test_linear_growth_is_drawn_as_a_straight_line_of_slope_one() -> None:
     """Seconds are proportional to the count here, so the line has a constant slope."""
-    root = ET.fromstring(drawing(ROWS))  # noqa: S314 - our own text
+    root = ET.fromstring(plot_svg(ROWS))  # noqa: S314 - our own text
     line = root.findall(f"{SVG}polyline")[0].attrib["points"]
     points = [tuple(float(part) for part in entry.split(",")) for entry in line.split()]
     rises = [(b[1] - a[1]) / (b[0] - a[0]) for a, b in itertools.pairwise(points)]

@@ -5,7 +5,7 @@ from dataclasses import replace
 import pytest
 
 import veilgrid
-from veilgrid.plan.carry_over import begun_after, stored_at_end
+from veilgrid.plan.carry_over import start_after_day, stored_at_end
 
 
 @pytest.fixture(scope="module")
@@ -26,7 +26,7 @@ def battery(scenario: veilgrid.Scenario):
 def test_two_days_in_a_row_are_no_cheaper_than_both_planned_at_once(scenario) -> None:
     """Energy that appears over night would be free: then the sum falls below the joint optimum."""
     first = veilgrid.plan_day(scenario, "central")
-    second = begun_after(scenario, stored_at_end(first.tables()["devices"]), "monday")
+    second = start_after_day(scenario, stored_at_end(first.tables()["devices"]), "monday")
     both = replace(
         scenario,
         horizon=replace(scenario.horizon, interval_count=48),
@@ -63,7 +63,7 @@ def test_the_next_day_starts_with_the_carried_energy_and_warns(scenario) -> None
     assert battery(scenario).energy_initial_mwh > 0.0
     plan = veilgrid.plan_day(scenario, "central")
     stored = stored_at_end(plan.tables()["devices"])
-    following = begun_after(scenario, stored, "monday")
+    following = start_after_day(scenario, stored, "monday")
     left = stored[battery(scenario).name]
     assert battery(following).energy_initial_mwh == pytest.approx(left, abs=1e-9)
     warning = str(following.remarks[-1])
@@ -76,12 +76,12 @@ def test_an_infeasible_initial_energy_is_reported_and_not_used(scenario) -> None
     device = battery(scenario)
     full = replace(device, energy_initial_mwh=device.energy_max_mwh, energy_final_min_mwh=1.1)
     short = replace(scenario, devices=(replace(full, charge_max_mw=0.01),))
-    following = begun_after(short, {device.name: 0.0}, "monday")
+    following = start_after_day(short, {device.name: 0.0}, "monday")
     assert battery(following).energy_initial_mwh == device.energy_max_mwh
     assert "charging all the time" in str(following.remarks[-1])
 
 
 def test_after_a_day_without_a_plan_the_files_values_apply(scenario) -> None:
-    following = begun_after(scenario, {}, "monday")
+    following = start_after_day(scenario, {}, "monday")
     assert following.devices == scenario.devices
     assert "without a plan" in str(following.remarks[-1])

@@ -7,7 +7,7 @@ import numpy as np
 import pytest
 
 from tests.support.device_oracle import least_cost
-from veilgrid.coordination.baselines import central, with_own_choices
+from veilgrid.coordination.baselines import central, fix_standalone_decisions
 from veilgrid.coordination.integer_choices import violation
 from veilgrid.grid.contract import Contract
 from veilgrid.grid.devices import (
@@ -206,7 +206,7 @@ def test_every_scheme_keeps_to_contracts(scheme) -> None:
 def test_a_home_that_decides_before_it_bids_can_carry_out_any_plan_within_its_bid(seed) -> None:
     """What `sealed` coordinates: no solution within such bids breaks a choice at any price."""
     day = street(seed, 2).day()
-    bids = [with_own_choices(day, site) for site in day.sites]
+    bids = [fix_standalone_decisions(day, site) for site in day.sites]
     for own, bid in zip(day.sites, bids, strict=True):
         x = bid.uncontrolled
         assert violation(own, x) <= 1e-9

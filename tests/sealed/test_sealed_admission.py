@@ -25,7 +25,7 @@ from veilgrid.machine import (
     SetTimer,
     TimerFired,
 )
-from veilgrid.sealed.attestation import BUFFERED_MAX, Admitting, asked_of
+from veilgrid.sealed.attestation import BUFFERED_MAX, AdmissionGate, attestation_peers
 from veilgrid.sealed.keys import AGENT_NODE, SITES
 from veilgrid.sealed.messages import DayEnded, Stopped
 from veilgrid.sealed.site.journal_records import SiteOutcome
@@ -52,10 +52,10 @@ class World:
                 continue  # Like an operator, the agent is not asked for evidence.
             program = programs.get(name, files.measurement)
             provider = SoftwareProvider.load(files.root, program)
-            self.machines[name] = Admitting(
+            self.machines[name] = AdmissionGate(
                 machine,
                 name,
-                asked_of(name, parties, sites),
+                attestation_peers(name, parties, sites),
                 quote=quote_by(provider, self.clock),
                 assessor=PolicyAssessor(files.policy, SystemRandomness(), self.clock),
                 patience_ns=5_000_000_000,
@@ -97,7 +97,9 @@ def test_all_processes_with_valid_evidence_take_part(tmp_path: Path) -> None:
     assert isinstance(result, SiteOutcome)
     assert (result.public["status"], result.public["excluded"]) == ("converged", {})
     assert all(
-        not machine.refused for machine in world.machines.values() if isinstance(machine, Admitting)
+        not machine.refused
+        for machine in world.machines.values()
+        if isinstance(machine, AdmissionGate)
     )
 
 

@@ -12,7 +12,7 @@ from veilgrid.plan.day_plan import DayPlan
 from veilgrid.plan.pipeline import plan_day
 from veilgrid.secret import SeededRandomness
 from veilgrid.study.attacks.cases import attack, attack_plan
-from veilgrid.study.attacks.sealed_adversaries import play
+from veilgrid.study.attacks.sealed_adversaries import run_with_adversary
 from veilgrid.study.attacks.setting import AttackOutcome
 
 SCENARIO = small(2)
@@ -75,7 +75,7 @@ def test_a_wrong_share_in_any_task_aborts_with_its_party_as_a_suspect(
     """In the bids, an answer or a later state, no value that a party altered is revealed."""
     limits = Limits.of(DAY.network)
     deviant = (NodeId("party-3"), task, place)
-    ended = play(DAY, limits, SeededRandomness(5), deviant=deviant)
+    ended = run_with_adversary(DAY, limits, SeededRandomness(5), deviant=deviant)
     assert ended.coordination is None
     assert (ended.culprits, "party-3" in ended.reason) == ((), True)
 

@@ -13,7 +13,11 @@ from veilgrid.mpc.field.fields import PRIME_FIELD, decode, encode, octets_of, wo
 from veilgrid.secret import SeededRandomness
 from veilgrid.study.leakage.private_outputs import attack_padded, known_pads, padded_elements
 from veilgrid.study.leakage.sealed import SealedAudit, audit_sealed
-from veilgrid.study.leakage.statistics import tell_padded_apart, tell_shares_apart, tell_words_apart
+from veilgrid.study.leakage.statistics import (
+    compare_padded_outputs,
+    compare_shares,
+    compare_transcripts,
+)
 from veilgrid.study.leakage.views import RecordedViews, RecordingParty, record
 
 DAY = small(2).day()
@@ -137,7 +141,7 @@ def test_a_reused_pad_is_detected_without_knowing_the_secrets(
     pair: list[RecordedViews], is_reused: bool
 ) -> None:
     days = [views if not is_reused else _reused(views) for views in pair]
-    result = tell_padded_apart("all parties", *(padded_elements(entry) for entry in days))
+    result = compare_padded_outputs("all parties", *(padded_elements(entry) for entry in days))
     assert result[0].is_passed == (not is_reused)
 
 
@@ -174,12 +178,12 @@ def test_pairs_below_degree_two_see_nothing_unless_coefficients_are_small(
 ) -> None:
     """The test must be able to fail, and small coefficients are a leak that is easy to miss."""
     first, second = (shares(secret, 2, bits, seed) for seed, secret in ((1, 0), (2, 2**37)))
-    result = tell_shares_apart("a pair", first[:2], second[:2])
+    result = compare_shares("a pair", first[:2], second[:2])
     assert all(verdict.is_passed for verdict in result) == is_hidden
     # Two shares of degree one determine the secret, which the test must detect.
     lower = (shares(secret, 1, 127, seed) for seed, secret in ((1, 0), (2, 2**37)))
     pair = [views[:2] for views in lower]
-    assert not all(verdict.is_passed for verdict in tell_shares_apart("a pair", *pair))
+    assert not all(verdict.is_passed for verdict in compare_shares("a pair", *pair))
 
 
 class Leaky:
@@ -210,7 +214,7 @@ def test_masks_that_are_too_short_are_detected(monkeypatch: pytest.MonkeyPatch) 
     draw = SeededRandomness(6)
     views = [record(entry, LIMITS, draw) for entry in (DAY, OTHER)]
     received = [view.parties[0].hidden() for view in views]
-    assert not tell_words_apart("party 1", *received, 3).is_passed
+    assert not compare_transcripts("party 1", *received, 3).is_passed
 
 
 def test_a_party_that_receives_another_partys_shares_recovers_the_input() -> None:

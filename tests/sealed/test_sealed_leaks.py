@@ -46,8 +46,8 @@ from veilgrid.study.leakage.insiders import (
     RecordingGroup,
     attack_dispute,
     attack_total,
-    between,
-    play_up_to,
+    make_price_probe,
+    run_until_iteration,
 )
 from veilgrid.study.leakage.score import Target
 
@@ -116,7 +116,7 @@ def test_raising_the_penalties_does_not_reveal_the_total_more_precisely(
         return [*last, *local[len(last) :]] if kind == STATE and iteration == at else local
 
     def played() -> tuple[RecordingGroup, np.ndarray]:
-        group = play_up_to(day, limits, SeededRandomness(1), {me: lie}, at)
+        group = run_until_iteration(day, limits, SeededRandomness(1), {me: lie}, at)
         states = [np.array(entry[:times]) for bus, entry in group.shared[at].items() if bus != me]
         rigid = [site.load_p for bus, site in enumerate(day.sites) if bus not in day.flexible]
         return group, sum(states) / 2.0**POWER_BITS + sum(rigid)
@@ -146,7 +146,7 @@ def test_a_first_state_outside_the_bid_is_named_before_prices_are_revealed() -> 
     """Such a state could put the price between the tariffs at will."""
     day, me = small(6).day(), 4
     params = register_of(day)
-    lie = between(params, me, np.full(6, 0.5), 1)
+    lie = make_price_probe(params, me, np.full(6, 0.5), 1)
     ended = run_day(day, Limits.of(day.network), {me: lie})
     assert ended.excluded == {me: OUTSIDE_BID}
     assert all_results(ended)[1] == {"missing": [[me, OUTSIDE_BID]]}
@@ -182,7 +182,7 @@ def neighbour_read(day: Day, me: int, neighbour: int, at: int = 3) -> float:
     def lie(kind: str, iteration: int, local: list[int]) -> list[int]:
         return [*steps, *local[len(steps) :]] if kind == STATE and iteration == at else local
 
-    group = play_up_to(day, Limits.of(day.network), SeededRandomness(1), {me: lie}, at)
+    group = run_until_iteration(day, Limits.of(day.network), SeededRandomness(1), {me: lie}, at)
     local, active, errors = group._mine, group.schedule.bindings[at].active(), list[float]()
     price = np.stack([local.price_p, local.price_q])[:, local.own.index(me)]
     state = np.array(group.shared[at][neighbour][: 2 * times]).reshape(2, -1) / 2.0**POWER_BITS
@@ -222,7 +222,7 @@ def giant(params: Register, at: int, guess: float, me: int) -> tuple[Change, int
         near = (2**30 * (off + round(s * 2**32)) % PRIME for s in (-1, 0, 1, 2))
         if all(looks_negative(entry) for entry in near):
             break
-    honest = between(params, me, np.full(times, guess), 1)
+    honest = make_price_probe(params, me, np.full(times, guess), 1)
 
     def lie(kind: str, iteration: int, values: list[int]) -> list[int]:
         if kind != STATE or iteration != 1:

@@ -53,9 +53,9 @@ from veilgrid.sealed.ledger.payment_check import AS_PAID, NOT_SHOWN, OTHERWISE, 
 from veilgrid.sealed.ledger.record import commitment_of, verdict_of
 from veilgrid.sealed.ledger.roles import (
     RecordingSites,
+    ReportingParty,
     SealedOperator,
     SealedValidator,
-    TellingParty,
 )
 from veilgrid.sealed.messages import Stopped
 from veilgrid.sealed.quorum import ABORT_TIMER
@@ -111,7 +111,7 @@ class World:
         self.group, self.told = cast.group, ledger
         self.public = PublicDay.of(DAY, LIMITS, SETTINGS)
         self.machines: dict[NodeId, Any] = {
-            name: TellingParty(cast.machines[name], ledger)  # type: ignore[arg-type]
+            name: ReportingParty(cast.machines[name], ledger)  # type: ignore[arg-type]
             for name in self.parties
         }
         self.machines[SITES] = RecordingSites(SITES, cast.group, ledger, SIGNERS["sites"], [])

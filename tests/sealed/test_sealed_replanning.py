@@ -15,7 +15,7 @@ from veilgrid.grid.ac_power_flow import ac_flow
 from veilgrid.grid.ac_power_flow import electrical_check as checked
 from veilgrid.grid.day import Day
 from veilgrid.grid.lindistflow import Limits, flows
-from veilgrid.grid.loss_margins import corrected
+from veilgrid.grid.loss_margins import tighten_limits
 from veilgrid.mpc.cleartext import Plain
 from veilgrid.plan.day_plan import DayPlan
 from veilgrid.plan.pipeline import plan_day
@@ -76,7 +76,7 @@ def test_limits_are_tightened_as_in_cleartext_and_only_where_they_are_violated(
     shown = shown_of(day, limits, demand)
     network, tree = scenario.network, scenario.network.tree
     exact, linear = ac_flow(tree, *demand), flows(tree, *demand)
-    expected = corrected(network, limits, *demand).correction
+    expected = tighten_limits(network, limits, *demand).correction
     voltage_limits = network.voltage_limits_pu
     actual = narrowed(limits, voltage_limits, day.interval_count, shown).correction
     assert actual is not None

@@ -8,7 +8,7 @@ import msgspec
 import numpy as np
 import pytest
 
-from tests.sealed.test_sealed_liars import LIAR, Pretender
+from tests.sealed.test_sealed_malicious_sites import LIAR, Pretender
 from tests.support.sealed_days import (
     SETTINGS,
     Change,

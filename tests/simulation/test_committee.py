@@ -44,10 +44,10 @@ from veilgrid.mpc.session.messages import (
     Exclusion,
     Outcome,
     RoundVerdict,
+    provably_faulty,
     refusal,
     signed_call,
     signed_verdict,
-    surely_faulty,
 )
 from veilgrid.runtime.simulator import Replaying, Rushing, Silent, Tampering, Twins, Weather, World
 
@@ -189,18 +189,18 @@ def test_accusations_never_prove_an_honest_party_faulty(n: int, seed: int) -> No
         may = accuser in corrupt or accused in corrupt
         if may and rng.random() < 0.5:
             edges.add((accuser, accused))
-    assert surely_faulty(members, degree, edges) <= corrupt
+    assert provably_faulty(members, degree, edges) <= corrupt
     for accused in corrupt:
         edges |= {(accuser, accused) for accuser in members if accuser not in corrupt}
-    assert surely_faulty(members, degree, edges) == corrupt
+    assert provably_faulty(members, degree, edges) == corrupt
 
 
 def test_a_single_accusation_proves_nothing() -> None:
-    assert surely_faulty([1, 2, 3], 1, {(1, 2)}) == set()
-    assert surely_faulty([1, 2, 3], 1, {(1, 2), (3, 2)}) == {2}
-    assert surely_faulty([1, 2, 3], 1, {(2, 3), (3, 1)}) == {3}, "p1 and p2 cannot both lie"
-    assert surely_faulty([1, 2, 3], 1, {(2, 2)}) == {2}, "who says that it left has left"
-    assert surely_faulty([1, 2, 3, 4], 1, {(1, 2), (3, 4)}) == set(), "more than can be faulty"
+    assert provably_faulty([1, 2, 3], 1, {(1, 2)}) == set()
+    assert provably_faulty([1, 2, 3], 1, {(1, 2), (3, 2)}) == {2}
+    assert provably_faulty([1, 2, 3], 1, {(2, 3), (3, 1)}) == {3}, "p1 and p2 cannot both lie"
+    assert provably_faulty([1, 2, 3], 1, {(2, 2)}) == {2}, "who says that it left has left"
+    assert provably_faulty([1, 2, 3, 4], 1, {(1, 2), (3, 4)}) == set(), "more than can be faulty"
 
 
 # -- the next round -------------------------------------------------------------------------------

@@ -14,11 +14,11 @@ from veilgrid.cli import cli
 from veilgrid.deploy.daily.bulletin import Bulletin
 from veilgrid.deploy.daily.member import fetch_bulletin
 from veilgrid.deploy.daily.operator import BulletinService
-from veilgrid.deploy.daily.store import settings_under
+from veilgrid.deploy.daily.store import settings_for_run
 from veilgrid.deploy.day_files import at_gate_closure
 from veilgrid.deploy.gate_closure import Turn
 from veilgrid.deploy.next_day import with_keys
-from veilgrid.deploy.node.sealed_inputs import Known, known_of
+from veilgrid.deploy.node.sealed_inputs import SealedInputs, read_sealed_inputs
 from veilgrid.deploy.settings import Settings, read_settings
 
 PARTIES = ("party-1", "party-2", "party-3")
@@ -85,7 +85,7 @@ class Community:
                 failed.set()
         return bulletin
 
-    def known(self, node: str, turn: Turn, bulletin: Bulletin) -> Known:
+    def known(self, node: str, turn: Turn, bulletin: Bulletin) -> SealedInputs:
         """Return what a process plans with; this fails if its data do not fit the register."""
-        settings = settings_under(self.settings(node), turn, bulletin)
-        return known_of(at_gate_closure(settings, turn, bulletin.inputs))
+        settings = settings_for_run(self.settings(node), turn, bulletin)
+        return read_sealed_inputs(at_gate_closure(settings, turn, bulletin.inputs))

@@ -19,7 +19,7 @@ from veilgrid.billing.run import bill
 from veilgrid.deploy.daily.bulletin import DayInputs
 from veilgrid.deploy.daily.calendar import horizon_on
 from veilgrid.deploy.daily.store import save_record
-from veilgrid.deploy.day_files import at_gate_closure, keep_plan
+from veilgrid.deploy.day_files import at_gate_closure, store_plan
 from veilgrid.deploy.devices.mqtt_topics import LiveSetpoint
 from veilgrid.deploy.gate_closure import Turn
 from veilgrid.deploy.node.role import planned
@@ -99,7 +99,7 @@ class RunningCommunity:
         }
         site = planned(plan.day.sites[bus], plan.outcome.setpoints[bus], base_mva, **money)
         site["price"] = (plan.outcome.price_p[bus] / base_mva).tolist()
-        keep_plan(at_gate_closure(self.settings("anna-site"), turn, inputs), [site])
+        store_plan(at_gate_closure(self.settings("anna-site"), turn, inputs), [site])
         payments = [
             {"site": account.site, "payment": account.payment / 1e6}
             for account in accounts

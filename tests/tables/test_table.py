@@ -17,18 +17,18 @@ from hypothesis import strategies as st
 from tests.support.sweep_size import sweep_size
 from veilgrid.tables.reader import (
     Notes,
-    Wanted,
-    check_strangers,
+    TableSchema,
+    check_unknown_columns,
+    merge_repeated_findings,
     number,
     read_table,
-    told_once,
 )
 
 FLEET = ("device", "capacity_kw", "failure_probability")
 
 
 def read(
-    data: bytes | str, schema: Wanted | Sequence[str] = FLEET, optional: Sequence[str] = ()
+    data: bytes | str, schema: TableSchema | Sequence[str] = FLEET, optional: Sequence[str] = ()
 ) -> tuple[list[dict[str, str]], Notes]:
     """Return the rows of a table and its errors and warnings."""
     notes = Notes()
@@ -318,7 +318,9 @@ def test_a_comma_separated_file_has_decimal_points_by_default() -> None:
 
 def test_wide_columns_find_their_names_and_units() -> None:
     buses = ("home-1", "M\u00fchle", "station", "Home 2")
-    schema = Wanted(required=("interval",), names=buses, unit="MW", written={"*": "kW"}, hours=0.25)
+    schema = TableSchema(
+        required=("interval",), names=buses, unit="MW", written={"*": "kW"}, hours=0.25
+    )
     header = "interval;HOME 1;Mu\u0308hle [MW];station (kWh);Home\u00a02;Home 3"
     rows, notes = read(f"{header}\n0;500;0,25;2;1;9\n", schema)
     assert notes.findings == []
@@ -328,7 +330,7 @@ def test_wide_columns_find_their_names_and_units() -> None:
 
 
 def test_a_column_that_matches_two_buses_is_rejected() -> None:
-    schema = Wanted(required=("interval",), names=("home-1", "home 1"), unit="MW")
+    schema = TableSchema(required=("interval",), names=("home-1", "home 1"), unit="MW")
     _, notes = read("interval,Home_1\n0,1\n", schema)
     assert [finding.where for finding in notes.findings] == ["table.csv row 1, column Home_1"]
     assert "home 1 or home-1" in notes.findings[0].problem
@@ -339,14 +341,14 @@ def test_a_column_that_matches_two_buses_is_rejected() -> None:
     [("buy [ct/kWh]", 250), ("buy (EUR/kWh)", 25000), ("Buy \u20ac/MWh", 25), ("buy", 25)],
 )
 def test_prices_are_converted_to_currency_per_megawatt_hour(header: str, price: float) -> None:
-    schema = Wanted(required=("interval", "buy"), currency="EUR")
+    schema = TableSchema(required=("interval", "buy"), currency="EUR")
     rows, notes = read(f"interval,{header}\n0,25\n", schema)
     assert notes.findings == []
     assert number(rows[0]["buy"])[0] == price
 
 
 def test_a_price_in_another_currency_is_rejected() -> None:
-    schema = Wanted(required=("interval", "buy"), currency="EUR")
+    schema = TableSchema(required=("interval", "buy"), currency="EUR")
     _, notes = read("interval,buy [USD/MWh]\n0,25\n", schema)
     assert notes.findings
     rows, _ = read("interval,buy\n0,25 $\n", schema)
@@ -354,7 +356,7 @@ def test_a_price_in_another_currency_is_rejected() -> None:
 
 
 def test_related_columns_share_the_unit_that_one_of_them_states() -> None:
-    schema = Wanted(required=("source", "value", "upper"), alike=("value", "upper"))
+    schema = TableSchema(required=("source", "value", "upper"), alike=("value", "upper"))
     rows, _ = read("source,value [kWh],upper (Wh)\nA,1.5,20000\n", schema)
     assert [number(rows[0][name])[0] for name in ("value", "upper")] == [1.5, 20]
 
@@ -461,7 +463,7 @@ def test_a_misspelt_optional_column_is_an_error_and_an_unknown_one_a_warning() -
     text = b"source,value,reliabilty,comment\nA,1,1,new\n"
     table = read_table("table.csv", text, ("source", "value"), notes, ("reliability",))
     assert table is not None
-    check_strangers(table, ("source", "value", "reliability"), notes)
+    check_unknown_columns(table, ("source", "value", "reliability"), notes)
     assert [finding.where for finding in notes.findings] == ["table.csv row 1, column reliabilty"]
     assert [remark.where for remark in notes.remarks] == ["table.csv row 1, column comment"]
 
@@ -497,7 +499,7 @@ def test_a_repeated_error_is_reported_once_with_its_rows() -> None:
     for row in range(2, 500):
         notes.fault(f"table.csv row {row}, column value", f"is '{row}x', a finite number is needed")
     notes.fault("table.csv row 9, column tier", "is empty")
-    first, second = told_once(notes.findings)
+    first, second = merge_repeated_findings(notes.findings)
     assert first.problem.startswith(
         "is '2x', a finite number is needed; 497 more rows likewise: 3, 4"
     )

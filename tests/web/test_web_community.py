@@ -14,7 +14,7 @@ from tests.support.web_client import TOKEN, application, get, raw_get
 from veilgrid.billing.archive import load_period
 from veilgrid.deploy.devices.mqtt_topics import LiveSetpoint
 from veilgrid.deploy.gate_closure import Turn
-from veilgrid.deploy.node.health import Board, StatusServer
+from veilgrid.deploy.node.health import StatusRegistry, StatusServer
 from veilgrid.deploy.service.setpoint_file import SetpointFile, setpoints_path
 from veilgrid.secret import Secret
 from veilgrid.web.middleware import Token
@@ -124,7 +124,7 @@ def test_the_operator_sees_payments_absences_totals_and_bills(original):
 
 
 def test_the_operator_sees_who_is_missing_now_and_why(community):
-    board = Board("operator", "operator")
+    board = StatusRegistry("operator", "operator")
     board.update(missing={"coop2-party": "coop2-party: not reachable"}, warnings=("no prices",))
     with StatusServer(board, "127.0.0.1:0") as server:
         with (community.dso / "nodes" / "operator.toml").open("a") as file:

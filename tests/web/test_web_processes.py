@@ -11,13 +11,13 @@ import pytest
 
 from tests.support.web_client import application, get
 from veilgrid.cli import cli
-from veilgrid.deploy.node.health import STATES, Board, StatusServer
+from veilgrid.deploy.node.health import STATES, StatusRegistry, StatusServer
 from veilgrid.deploy.settings import read_settings
 from veilgrid.errors import InputError
 from veilgrid.source.messages import FIGURE
 from veilgrid.web.processes import ProcessWatch
 
-Running = dict[str, tuple[Board, StatusServer]]
+Running = dict[str, tuple[StatusRegistry, StatusServer]]
 
 
 @pytest.fixture
@@ -41,7 +41,7 @@ def running(deployment: Path) -> Iterator[Running]:
         servers = {}
         for file in sorted((deployment / "nodes").glob("*.toml")):
             if (deployment / "keys" / f"{file.stem}.seed").exists():
-                board = Board(file.stem, file.stem.split("-")[0])
+                board = StatusRegistry(file.stem, file.stem.split("-")[0])
                 server = stack.enter_context(StatusServer(board, "127.0.0.1:0"))
                 text = re.sub('status = ".*"', f'status = "{server.address}"', file.read_text())
                 file.write_text(text)
@@ -102,7 +102,7 @@ def test_a_process_that_ended_is_shown_with_when_it_was_seen(
 def test_another_program_on_the_address_is_not_taken_for_the_process(
     deployment: Path, running: Running
 ) -> None:
-    running["site-1"][0].status = Board("site-9", "site").status
+    running["site-1"][0].status = StatusRegistry("site-9", "site").status
     watch = ProcessWatch(deployment)
     watch.poll()
     view, page = _show(watch, deployment)

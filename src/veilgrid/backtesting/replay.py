@@ -33,7 +33,7 @@ from veilgrid.grid.lindistflow import Limits
 from veilgrid.grid.network import Floats, Network
 from veilgrid.plan.schemes import SCHEMES
 from veilgrid.scenario.scenario import Scenario
-from veilgrid.tables.reader import meant, several
+from veilgrid.tables.reader import format_names, suggest_name
 
 RISK_HISTORY_DAYS: Final = 3
 """Margins need the forecast errors of at least this many days."""
@@ -151,7 +151,7 @@ def backtest(
     run_alone(period, alone, stage("alone"))
     if unlimited := run_perfect(period, perfect, stage("perfect foresight")):
         days = [f"{recorded.horizon.local_time(at):%Y-%m-%d}" for at in unlimited]
-        problem = f"ignores limits that no control can meet in the week from {several(days)}"
+        problem = f"ignores limits that no control can meet in the week from {format_names(days)}"
         warnings.append(Finding("cost_perfect", problem))
     actual = replace(cut(recorded, start, stop), devices=_without_windows(recorded, start, stop))
     is_shared = scheme != "alone"
@@ -229,7 +229,7 @@ def _power_flow(network: Network, flows: FlowRecord, at: slice) -> Floats:
 def _check_options(options: _Options) -> None:
     findings = []
     if options.scheme not in SCHEMES:
-        advice = meant(options.scheme, SCHEMES) or f"choose one of {', '.join(SCHEMES)}"
+        advice = suggest_name(options.scheme, SCHEMES) or f"choose one of {', '.join(SCHEMES)}"
         findings.append(Finding("--scheme", f"{options.scheme!r} is not a scheme", advice))
     if options.risk is not None and not 0.0 < options.risk < 0.5:
         problem = f"is {options.risk:g}, but must be above 0 and below 0.5"
@@ -386,7 +386,7 @@ def _site_results(
 
 def _warnings(history: History, period: Period, options: _Options, run: _Run) -> list[Finding]:
     """Report every assumption and fallback of the replay."""
-    warnings = [Finding(several(days), problem) for problem, days in run.problems.items()]
+    warnings = [Finding(format_names(days), problem) for problem, days in run.problems.items()]
     if len(period.members) < options.min_group_size and options.scheme != "alone":
         problem = (
             f"the community has {len(period.members)} sites, but sums need at least "

@@ -6,8 +6,8 @@ from typing import Any, Protocol
 
 from veilgrid.errors import RunAborted
 from veilgrid.machine import NodeId
+from veilgrid.runtime.supervisor.deployment import run_processes
 from veilgrid.runtime.supervisor.spec import ProcessSpec
-from veilgrid.runtime.supervisor.supervisor import run_processes
 
 
 class _Sized(Protocol):

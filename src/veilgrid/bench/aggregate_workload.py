@@ -121,7 +121,7 @@ def build_party(
     signer: Signs,
     verify_keys: Mapping[NodeId, bytes],
 ) -> Party:
-    """Make a party for a workload; a factory for :mod:`veilgrid.runtime.supervisor.supervisor`."""
+    """Make a party for a workload; a factory for :mod:`veilgrid.runtime.supervisor.deployment`."""
     _warm(AggregateWorkload(arguments.function, 60, 1))
     names = tuple(sorted(peers))
     round_ = round_of(arguments)

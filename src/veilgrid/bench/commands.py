@@ -16,7 +16,7 @@ from veilgrid.scenario.folders import open_scenario, save_scenario
 FACTORS: Final = (1, 10, 100)
 """The input sizes, as multiples of the default size."""
 
-USUAL: Final = {"plan": 60, "aggregate": 10_000, "capacity": 10_000, "market": 1_000}
+DEFAULT_SIZES: Final = {"plan": 60, "aggregate": 10_000, "capacity": 10_000, "market": 1_000}
 """The default numbers of sites, sources, devices and orders."""
 
 GOAL: Final = 1.1
@@ -27,7 +27,7 @@ REPEATED_S: Final = 30.0
 
 
 def bench_growth(
-    kinds: Sequence[str] = tuple(USUAL),
+    kinds: Sequence[str] = tuple(DEFAULT_SIZES),
     factors: Sequence[int] = FACTORS,
     progress: Callable[[str], None] = lambda _: None,
 ) -> list[dict[str, Any]]:
@@ -49,7 +49,7 @@ def bench_growth(
             measure_command(minimal, minimal)  # It may compile kernels.
             before: tuple[int, Usage] | None = None
             for factor in factors:
-                size = USUAL[kind] * factor
+                size = DEFAULT_SIZES[kind] * factor
                 start, extra = _median_usage(_command(kind, size, folder_path), minimal)
                 row = {
                     "what": f"{kind}, {size:,}",
@@ -76,7 +76,7 @@ def _exponent(small: float, large: float, start: float, times: float) -> float |
 
 
 def _minimal_size(kind: str) -> int:
-    return USUAL[kind] if kind == "plan" else 300
+    return DEFAULT_SIZES[kind] if kind == "plan" else 300
 
 
 def _command(kind: str, size: int, folder_path: Path) -> list[str]:
@@ -84,7 +84,7 @@ def _command(kind: str, size: int, folder_path: Path) -> list[str]:
     path = folder_path / f"{kind}-{size}"
     if kind == "plan":
         if not path.exists():
-            save_scenario(copies(open_scenario(), size // USUAL[kind]), path)
+            save_scenario(copies(open_scenario(), size // DEFAULT_SIZES[kind]), path)
         return ["run", str(path), "--scheme", "exchange"]
     path.write_text("\n".join(_lines(kind, size)) + "\n", encoding="utf-8")
     return [kind, str(path), *(["--function", "mean"] if kind == "aggregate" else [])]

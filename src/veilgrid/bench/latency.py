@@ -42,7 +42,7 @@ def check_rights(by: str) -> None:
         pass
 
 
-def predicted(seconds: float, trips: int, round_trip_ms: float) -> float:
+def predict_seconds(seconds: float, trips: int, round_trip_ms: float) -> float:
     """Predict the duration of a day with network latency [sealed 3.5].
 
     Parameters
@@ -127,7 +127,7 @@ def _run_with_delay(
 
 
 def _row(sites: int, loopback_seconds: tuple[float, float], run: SealedRun, link: Row) -> Row:
-    model = predicted(sum(loopback_seconds) / 2.0, run.trips, link["round_trip_ms"])
+    model = predict_seconds(sum(loopback_seconds) / 2.0, run.trips, link["round_trip_ms"])
     return {
         "what": f"sealed, {sites} sites, {link['delay_ms']:g} ms apart, beside the model",
         "ours": run.seconds,

@@ -10,8 +10,8 @@ from veilgrid.deploy.cometbft.engine import HOW, find_engine
 from veilgrid.errors import RunAborted
 from veilgrid.ledger.workload import VALIDATOR, Load
 from veilgrid.machine import NodeId
+from veilgrid.runtime.supervisor.deployment import Deployment
 from veilgrid.runtime.supervisor.spec import ProcessResult, ProcessSpec
-from veilgrid.runtime.supervisor.supervisor import Deployment
 
 _MODULE: Final = "veilgrid.ledger"
 _TIMEOUT_S: Final = 300.0

@@ -238,7 +238,7 @@ def build_party(
     signer: Signs,
     verify_keys: Mapping[NodeId, bytes],
 ) -> Party:
-    """Make a party for a workload; a factory for :mod:`veilgrid.runtime.supervisor.supervisor`."""
+    """Make a party for a workload; a factory for :mod:`veilgrid.runtime.supervisor.deployment`."""
     warm_up_rounds()
     names = tuple(sorted(peers))
     mailbox = mailbox_of(arguments, names.index(me) + 1, len(names))

@@ -11,8 +11,8 @@ from typing import Any, Final
 from veilgrid.errors import RunAborted
 from veilgrid.machine import NodeId
 from veilgrid.mpc.session.workload import Workload, expected
+from veilgrid.runtime.supervisor.deployment import run_processes
 from veilgrid.runtime.supervisor.spec import ProcessSpec
-from veilgrid.runtime.supervisor.supervisor import run_processes
 
 _PEER: Final = """
 import json, sys, time

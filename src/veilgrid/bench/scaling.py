@@ -12,7 +12,7 @@ from veilgrid.bench.mpc import measured, specs_of
 from veilgrid.errors import Finding, InputError
 from veilgrid.files import write_file
 from veilgrid.mpc.session.workload import Workload
-from veilgrid.runtime.supervisor.supervisor import Deployment
+from veilgrid.runtime.supervisor.deployment import Deployment
 
 BEGIN: Final = "<!-- growth: written by `veilgrid bench mpc --growth --update` -->"
 END: Final = "<!-- /growth -->"
@@ -136,7 +136,7 @@ def update(page: Path, rows: Sequence[dict[str, Any]]) -> list[Path]:
     InputError
         The page has no such markers.
     """
-    return update_page(page, (BEGIN, END), PICTURE, drawing(rows), table(rows))
+    return update_page(page, (BEGIN, END), PICTURE, plot_svg(rows), table(rows))
 
 
 def update_page(
@@ -177,7 +177,7 @@ def describe_load() -> str:
 # -- picture --------------------------------------------------------------------------------------
 
 
-def drawing(rows: Sequence[dict[str, Any]], x_label: str = COUNTED) -> str:
+def plot_svg(rows: Sequence[dict[str, Any]], x_label: str = COUNTED) -> str:
     """Return an SVG log-log plot of seconds, megabytes and rounds against the input size."""
     lines = [row for row in rows if row["count"] is not None]
     width, height = len(_PANELS) * (_WIDTH + _GAP) + 20, _HEIGHT + 130

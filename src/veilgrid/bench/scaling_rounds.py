@@ -7,7 +7,7 @@ from typing import Any, Final
 from veilgrid.bench import aggregate_workload, market_workload
 from veilgrid.bench.aggregate import round_row
 from veilgrid.bench.rounds import time_round
-from veilgrid.bench.scaling import drawing, table, update_page
+from veilgrid.bench.scaling import plot_svg, table, update_page
 
 BEGIN: Final = "<!-- rounds: written by `veilgrid bench aggregate --growth --update` -->"
 END: Final = "<!-- /rounds -->"
@@ -72,4 +72,4 @@ def update(page: Path, rows: Sequence[dict[str, Any]]) -> list[Path]:
     InputError
         The page has no such markers.
     """
-    return update_page(page, (BEGIN, END), PICTURE, drawing(rows, COUNTED), table(rows))
+    return update_page(page, (BEGIN, END), PICTURE, plot_svg(rows, COUNTED), table(rows))

@@ -4,7 +4,7 @@ from collections.abc import Callable
 from typing import Any
 
 from veilgrid.bench.dispatch import Row, copies, in_child
-from veilgrid.bench.latency import check_model, check_rights, predicted
+from veilgrid.bench.latency import check_model, check_rights, predict_seconds
 from veilgrid.deploy.local.sealed import run_sealed
 from veilgrid.errors import SetupError
 from veilgrid.grid.lindistflow import Limits
@@ -62,7 +62,7 @@ def bench_sealed(
             "processor_seconds": list(run.processor_seconds),
         }
         for place, milliseconds in ROUND_TRIPS_MS.items():
-            ours[f"{place}_seconds"] = predicted(run.seconds, run.trips, milliseconds)
+            ours[f"{place}_seconds"] = predict_seconds(run.seconds, run.trips, milliseconds)
         progress(f"sealed, {len(day.sites)} sites: {plan.status}")
         rows += _peer_rows(scenario, peers, count, ours, timeout_s)
         if round_trips_ms:

@@ -13,7 +13,14 @@ from veilgrid.billing.readings import raise_errors
 from veilgrid.billing.statements import Address, Bill
 from veilgrid.errors import InputError
 from veilgrid.scenario.discovery import File
-from veilgrid.tables.reader import Notes, Wanted, check_strangers, meant, read_table, several
+from veilgrid.tables.reader import (
+    Notes,
+    TableSchema,
+    check_unknown_columns,
+    format_names,
+    read_table,
+    suggest_name,
+)
 
 ISSUER: Final = "issuer"
 """The value of the column ``member`` in the row of the community itself."""
@@ -34,11 +41,11 @@ def read_addresses(file: File, members: list[str], notes: Notes) -> dict[str, Ad
     InputError
         With all errors in the table.
     """
-    schema = Wanted(required=("member",), optional=tuple(_COLUMNS)[1:], also=_COLUMNS)
+    schema = TableSchema(required=("member",), optional=tuple(_COLUMNS)[1:], also=_COLUMNS)
     table = read_table(file.name, file.data, schema, notes)
     if table is None:
         raise InputError(notes.findings)
-    check_strangers(table, tuple(_COLUMNS), notes)
+    check_unknown_columns(table, tuple(_COLUMNS), notes)
     if ISSUER in members:
         problem = f"cannot distinguish the member called {ISSUER} from the community"
         notes.fault(file.name, problem, "rename that member")
@@ -50,7 +57,7 @@ def read_addresses(file: File, members: list[str], notes: Notes) -> dict[str, Ad
             notes.fault(where, problem, f"give each member one row, and the community {ISSUER}")
         elif member != ISSUER and member not in members:
             problem = f"{member} is not a member in this period, so the row is not used"
-            notes.remark(where, problem, meant(member, [*members, ISSUER]))
+            notes.remark(where, problem, suggest_name(member, [*members, ISSUER]))
         lines = [line.strip() for line in row.cells.get("address", "").split(";")]
         addresses[member] = Address(
             name=row.cells.get("name", ""),
@@ -60,7 +67,7 @@ def read_addresses(file: File, members: list[str], notes: Notes) -> dict[str, Ad
         )
     raise_errors(notes)
     if absent := [name for name in (ISSUER, *members) if name not in addresses]:
-        notes.remark(file.name, f"has no row for {several(absent)}, whose address is left out")
+        notes.remark(file.name, f"has no row for {format_names(absent)}, whose address is left out")
     return addresses
 
 

@@ -17,7 +17,7 @@ from veilgrid.billing.terms import TERMS_FORMAT, BillingTerms
 from veilgrid.billing.totals import Reconciliation
 from veilgrid.errors import Finding, InputError
 from veilgrid.files import PRIVATE_FOLDER, atomic_folder
-from veilgrid.tables.reader import several
+from veilgrid.tables.reader import format_names
 
 TERMS_FILE: Final = "terms.json"
 BILL_FILE: Final = "bill.json"
@@ -175,7 +175,7 @@ def _changed_terms(old: BillingTerms, new: BillingTerms) -> list[str]:
     if (old.buy, old.sell) != (new.buy, new.sell):
         changes.append("the prices of --tariff differ")
     if names := sorted({member.name for member in set(old.members) ^ set(new.members)}):
-        changes.append(f"the membership or share (--members) differs for {several(names)}")
+        changes.append(f"the membership or share (--members) differs for {format_names(names)}")
     return changes
 
 
@@ -209,7 +209,9 @@ def _is_unchanged(closed: Bill, new: Bill) -> bool:
 def _as_correction(bill: Bill, closed: Bill, folder: Path) -> Bill:
     earlier = {statement.member: statement for statement in closed.statements}
     if absent := earlier.keys() - {statement.member for statement in bill.statements}:
-        problem = f"has statements for {several(sorted(absent))}, whom the correction leaves out"
+        problem = (
+            f"has statements for {format_names(sorted(absent))}, whom the correction leaves out"
+        )
         advice = "keep them in the readings, with zeros if they are to be refunded"
         raise InputError([Finding(str(folder), problem, advice)])
     if closed.terms.currency != bill.terms.currency:

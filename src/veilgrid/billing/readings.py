@@ -15,7 +15,14 @@ from veilgrid.grid.network import Floats
 from veilgrid.scenario.discovery import File
 from veilgrid.scenario.partial import PartialScenario
 from veilgrid.scenario.resample import ROW_COLUMNS
-from veilgrid.tables.reader import TOTALS, Notes, Table, likewise, number, told_once
+from veilgrid.tables.reader import (
+    TOTALS,
+    Notes,
+    Table,
+    format_more_rows,
+    merge_repeated_findings,
+    number,
+)
 from veilgrid.tables.units import stem_and_unit, unit_of, written
 
 _GAP: Final = re.compile(r"|-|–|n/?a|#n/a|nan|null", re.IGNORECASE)
@@ -41,7 +48,7 @@ class Readings:
 def raise_errors(notes: Notes) -> None:
     """Raise an `InputError` with all errors noted so far, if there are any."""
     if notes.findings:
-        raise InputError(told_once(notes.findings))
+        raise InputError(merge_repeated_findings(notes.findings))
 
 
 def readings_file(name: str, data: bytes, unit: str = "", notes: Notes | None = None) -> File:
@@ -66,7 +73,7 @@ def read_header(file: File) -> Table:
     scenario = PartialScenario({file.name: file})
     table = scenario.by_interval(file.name, ())
     if table is None:
-        raise InputError(told_once(scenario.notes.findings))
+        raise InputError(merge_repeated_findings(scenario.notes.findings))
     has_units_row = any(
         written(unit_of(cell)) for row in table.rows[:1] for cell in row.cells.values()
     )
@@ -151,7 +158,7 @@ def _read(
         notes.fault(file.name, f"has no column {name}", "add its net demand")
     placed = scenario.places.get(file.name)
     if table is None or placed is None:
-        raise InputError(told_once(notes.findings))
+        raise InputError(merge_repeated_findings(notes.findings))
     columns = {}
     for name in [name for name in names if name in table.header]:
         power_kw = table.numbers(name)
@@ -159,7 +166,7 @@ def _read(
             table.rows[row] for row in np.intersect1d(placed.rows, np.isnan(power_kw).nonzero())
         ]
         if wrong := [row for row in unread if not _GAP.fullmatch(row.cells[name])]:
-            problem = number(wrong[0].cells[name])[1] + likewise(len(wrong) - 1)
+            problem = number(wrong[0].cells[name])[1] + format_more_rows(len(wrong) - 1)
             where = f"{file.name} row {wrong[0].line}, column {name}"
             notes.fault(where, problem, "leave the cell empty if the reading is missing")
         columns[name] = power_kw[placed.rows].mean(axis=1) * horizon.hours
@@ -182,7 +189,7 @@ def check_plausible(
             energy = net_kwh[too_large[0]]
             problem = (
                 f"is read as {energy:g} kWh, an average of {abs(energy) / hours:g} kW, but at most "
-                f"{power_max_kw:g} kW is plausible{likewise(len(too_large) - 1)}"
+                f"{power_max_kw:g} kW is plausible{format_more_rows(len(too_large) - 1)}"
             )
             advice = f"if the unit is wrong, {_UNIT_ADVICE}"
             notes.fault(readings.at(too_large[0], name), problem, advice)

@@ -32,7 +32,7 @@ from veilgrid.grid.horizon import Horizon
 from veilgrid.grid.network import Floats
 from veilgrid.scenario.discovery import File
 from veilgrid.scenario.downloads.price_formula import warn_of_high_price
-from veilgrid.tables.reader import Notes, meant, told_once
+from veilgrid.tables.reader import Notes, merge_repeated_findings, suggest_name
 from veilgrid.tables.units import unit_of
 
 if TYPE_CHECKING:
@@ -143,7 +143,7 @@ def bill(
     if addresses is not None:
         names = [member.name for member in roster]
         details = read_addresses(File(*_content(addresses, "addresses")), names, notes)
-    remarks = list(dict.fromkeys(told_once(notes.remarks)))
+    remarks = list(dict.fromkeys(merge_repeated_findings(notes.remarks)))
     if not parties:
         totals = compute_totals(terms, series, meter)
         return with_addresses(make_bill(terms, totals, remarks=remarks), details)
@@ -220,7 +220,7 @@ def _substation_readings(table: Readings, column: str, notes: Notes) -> Floats |
     default = next((name for name in table.net_kwh if name.casefold() == SUBSTATION), "")
     meter = table.net_kwh.pop(column or default, None)
     if meter is None and column:
-        notes.fault(table.file, f"has no column {column}", meant(column, table.net_kwh))
+        notes.fault(table.file, f"has no column {column}", suggest_name(column, table.net_kwh))
     if meter is not None and np.isnan(meter).any():
         where = table.at(int(np.isnan(meter).argmax()), column or default)
         notes.remark(where, "is empty, so the bill is not reconciled with the substation")
@@ -239,7 +239,9 @@ def _members(
         members = terms_input.read_members(file, horizon, notes)
         names = [member.name for member in members]
         for column in [column for column in table.net_kwh if column not in names]:
-            advice = meant(column, set(names) - table.net_kwh.keys()) or f"add it to {file.name}"
+            advice = (
+                suggest_name(column, set(names) - table.net_kwh.keys()) or f"add it to {file.name}"
+            )
             notes.fault(f"{table.file} column {column}", "is not a member", advice)
         for member in [member for member in members if member.first == member.end]:
             notes.remark(file.name, f"{member.name} is not a member in this period")

@@ -26,9 +26,9 @@ from veilgrid.mpc.session.coordinator import CommitteeReport
 from veilgrid.mpc.session.messages import MEMBERS_MIN, Outcome, Record
 from veilgrid.mpc.session.workload import warm_up
 from veilgrid.runtime.codec import Codec
+from veilgrid.runtime.supervisor.deployment import Deployment
 from veilgrid.runtime.supervisor.in_process import run_machines
 from veilgrid.runtime.supervisor.spec import ProcessResult, ProcessSpec
-from veilgrid.runtime.supervisor.supervisor import Deployment
 from veilgrid.runtime.supervisor.wiring import Wiring
 from veilgrid.secret import Randomness, Secret, SeededRandomness, SystemRandomness
 from veilgrid.signature import Signer

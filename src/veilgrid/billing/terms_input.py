@@ -19,7 +19,15 @@ from veilgrid.scenario.files.time_series import read_tariff
 from veilgrid.scenario.partial import PartialScenario
 from veilgrid.scenario.plausibility import HARD_CURRENCIES
 from veilgrid.scenario.timestamps import times_of
-from veilgrid.tables.reader import Notes, Row, Table, Wanted, check_strangers, number, read_table
+from veilgrid.tables.reader import (
+    Notes,
+    Row,
+    Table,
+    TableSchema,
+    check_unknown_columns,
+    number,
+    read_table,
+)
 from veilgrid.tables.units import Unit, unit_of
 
 _AMOUNT: Final = re.compile(r"\s*([-+]?(?:\d+(?:[.,]\d*)?|[.,]\d+))\s*(.*?)\s*")
@@ -159,11 +167,11 @@ def _member_table(
     file: File, required: tuple[str, ...], optional: tuple[str, ...], notes: Notes
 ) -> Table:
     synonyms = {column: _MEMBER_COLUMNS[column] for column in (*required, *optional)}
-    schema = Wanted(required=required, optional=optional, texts=("member",), also=synonyms)
+    schema = TableSchema(required=required, optional=optional, texts=("member",), also=synonyms)
     table = read_table(file.name, file.data, schema, notes)
     if table is None:
         raise InputError(notes.findings)
-    check_strangers(table, tuple(synonyms), notes)
+    check_unknown_columns(table, tuple(synonyms), notes)
     return table
 
 

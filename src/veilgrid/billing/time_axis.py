@@ -10,7 +10,7 @@ from veilgrid.errors import Finding, InputError
 from veilgrid.grid.horizon import Horizon
 from veilgrid.scenario.time_axis import CHANGING_ZONES
 from veilgrid.scenario.timestamps import times_of
-from veilgrid.tables.reader import Notes, Table, shown
+from veilgrid.tables.reader import Notes, Table, quote_text
 
 _DAY = timedelta(days=1)
 _SINGLE_ROW = timedelta(minutes=15)
@@ -97,7 +97,7 @@ def _parse(table: Table, column: str, labels: Sequence[str], day: date | None) -
         known = pair[0] or pair[1]
         if known is None or known.year == date.min.year:
             advice = "write it as 2026-06-01T00:15+02:00, or date a single day with --from"
-            problem = f"is {shown(label)}, but a date and a time are needed"
+            problem = f"is {quote_text(label)}, but a date and a time are needed"
             raise InputError([Finding(table.at(row.line, column), problem, advice)])
     orders = [[t for t in order if t] for order in zip(*pairs, strict=True) if all(order)]
     if len(orders) == 2 and orders[0] != orders[1]:
@@ -106,7 +106,9 @@ def _parse(table: Table, column: str, labels: Sequence[str], day: date | None) -
         if len(orders) == 2:
             orders = [order for order in orders if order[0].date() == day]
     if not orders:
-        problem = f"is {shown(labels[0])}; it is not clear whether the day or the month is first"
+        problem = (
+            f"is {quote_text(labels[0])}; it is not clear whether the day or the month is first"
+        )
         where = table.at(table.rows[0].line, column)
         raise InputError([Finding(where, problem, "write dates as 2026-06-01")])
     return orders[0]

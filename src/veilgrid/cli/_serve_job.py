@@ -16,7 +16,7 @@ from typing import Any
 import msgspec
 
 from veilgrid.coordination.outcome import Progress
-from veilgrid.deploy.local.sealed import ByProcesses
+from veilgrid.deploy.local.sealed import ProcessSolver
 from veilgrid.errors import InputError, VeilgridError
 from veilgrid.plan.pipeline import plan_day
 from veilgrid.plan.schemes import scheme_named
@@ -52,7 +52,7 @@ def plan(scenario_folder: Path, scheme: str, target: Path) -> int:
         for remark in scenario.remarks:
             emit(Event(kind="note", text=str(remark)))
         begin = time.perf_counter()
-        drive = ByProcesses(tell=lambda line: emit(Event(kind="note", text=line)))
+        drive = ProcessSolver(tell=lambda line: emit(Event(kind="note", text=line)))
         more: dict[str, Any] = {"drive": drive} if scheme_named(scheme).uses_mpc else {}
         day_plan = plan_day(scenario.day(), scheme, None, sink, **more)
         summary = summary_of(day_plan, scenario, time.perf_counter() - begin)

@@ -17,7 +17,7 @@ from veilgrid.grid.day import Day
 from veilgrid.plan.day_plan import DayPlan
 from veilgrid.plan.pipeline import plan_day
 from veilgrid.plan.schemes import MPC_SCHEME, SCHEMES
-from veilgrid.report.check_text import why_infeasible
+from veilgrid.report.check_text import explain_infeasibility
 from veilgrid.report.summary import obstacle_summary
 from veilgrid.scenario.folders import open_scenario
 from veilgrid.scenario.scenario import BUNDLED_DAY, Scenario
@@ -210,5 +210,5 @@ def _show(result: AttackResult, opened: Scenario, honest_cost: float | None) -> 
     table.add_row("in the paper (Yingkou)", PUBLISHED[result.case])
     if result.obstacles:
         entries = [obstacle_summary(obstacle) for obstacle in result.obstacles]
-        table.add_row("why no plan", "\n".join(why_infeasible(entries, opened.horizon)))
+        table.add_row("why no plan", "\n".join(explain_infeasibility(entries, opened.horizon)))
     plain_console().print(table)

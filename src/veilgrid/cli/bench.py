@@ -156,14 +156,14 @@ def _growth(name: str, measure: Any, page: Path | None, as_json: bool) -> int:
 @click.option("--json", "as_json", is_flag=True, help="Print one JSON object.")
 def growth_of_verbs(kinds: str, factors: str, seed: int | None, as_json: bool) -> int:  # noqa: ARG001 - contract
     """Measure how the CPU time and memory of whole commands scale with their input."""
-    from veilgrid.bench.commands import USUAL, bench_growth
+    from veilgrid.bench.commands import DEFAULT_SIZES, bench_growth
 
     chosen = [kind.strip() for kind in kinds.split(",")]
     sizes = [factor.strip() for factor in factors.split(",")]
     findings = [
-        Finding("--kinds", f"{kind!r} is not measured", f"use {', '.join(USUAL)}")
+        Finding("--kinds", f"{kind!r} is not measured", f"use {', '.join(DEFAULT_SIZES)}")
         for kind in chosen
-        if kind not in USUAL
+        if kind not in DEFAULT_SIZES
     ]
     findings += [
         Finding("--factors", f"{size!r} is not a positive whole number", "use 1,10,100")

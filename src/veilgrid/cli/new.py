@@ -10,8 +10,8 @@ import click
 from veilgrid.errors import Finding, InputError
 from veilgrid.scenario.folders import save_files
 from veilgrid.scenario.scenario import Scenario
-from veilgrid.scenario.templates import BEGINNINGS, files_of
-from veilgrid.tables.diagnostics import meant
+from veilgrid.scenario.templates import TEMPLATES, files_of
+from veilgrid.tables.diagnostics import suggest_name
 
 _EXAMPLES = """\b
 Examples:
@@ -21,7 +21,7 @@ Examples:
 
 
 @click.command(epilog=_EXAMPLES)
-@click.argument("kind", type=click.Choice(list(BEGINNINGS)))
+@click.argument("kind", type=click.Choice(list(TEMPLATES)))
 @click.argument("folder", type=click.Path(path_type=Path))
 @click.option("--day", help="Day to plan, e.g. 2026-05-04. Default: tomorrow.")
 @click.option(
@@ -46,7 +46,7 @@ def new(
     chosen = _day(day, time_zone)
     name = folder.absolute().name
     texts = files_of(
-        BEGINNINGS[kind],
+        TEMPLATES[kind],
         name=json.dumps(name, ensure_ascii=False)[1:-1],
         folder=str(folder),
         day=chosen.isoformat(),
@@ -58,7 +58,7 @@ def new(
     if as_json:
         click.echo(json.dumps({"scenario": str(target), "kind": kind, "day": chosen.isoformat()}))
         return
-    click.echo(f"{target}: a {kind} with {len(BEGINNINGS[kind].load_kw)} customers on {chosen}")
+    click.echo(f"{target}: a {kind} with {len(TEMPLATES[kind].load_kw)} customers on {chosen}")
     click.echo(f"next: veilgrid run {folder}; {folder}/README.md explains the files")
 
 
@@ -67,7 +67,7 @@ def _day(text: str | None, time_zone: str) -> date:
     try:
         zone = ZoneInfo(time_zone)
     except (ZoneInfoNotFoundError, ValueError, OSError) as error:
-        advice = meant(time_zone, available_timezones()) or "e.g. Europe/Berlin"
+        advice = suggest_name(time_zone, available_timezones()) or "e.g. Europe/Berlin"
         problem = f"is {time_zone!r}, no such zone is known"
         raise InputError([Finding("option --time-zone", problem, advice)]) from error
     if text is None:

@@ -20,7 +20,7 @@ from veilgrid.cli.planning.single_day import (
     write_ledger,
 )
 from veilgrid.cli.planning.terminal import show_day, show_totals
-from veilgrid.cli.warnings import tell, tell_of_days
+from veilgrid.cli.warnings import print_warnings_of_days, tell
 from veilgrid.cli.workers import with_workers
 from veilgrid.errors import Finding, InputError
 from veilgrid.plan.carry_over import KEEP_OPTION, DayEnd
@@ -155,7 +155,7 @@ def _run_days(
         options.check_size(scenario)
     check_result_folders(targets)
     _check_resumable(targets, chosen, is_resumed=is_resumed)
-    tell_of_days(opened)
+    print_warnings_of_days(opened)
     summaries: list[Summary] = []
     warm: object = None
     last: DayEnd | None = None
@@ -218,8 +218,8 @@ def _plan_and_write(task: _DayTask, warm: object, *, as_json: bool) -> tuple[Day
         if is_sealed and options.is_alone_in_network:
             notify("the stand-alone baseline within the network's limits is computed from all data")
         if is_sealed:
-            from veilgrid.deploy.local.resume import drop, kept, left_behind
-            from veilgrid.deploy.local.sealed import ByProcesses
+            from veilgrid.deploy.local.resume import drop, kept, resume_hint
+            from veilgrid.deploy.local.sealed import ProcessSolver
         if is_sealed and target is not None:
             flags = {"is_resumed": task.is_resumed, "is_by_processes": options.seed is None}
             flags["is_alone_in_network"] = options.is_alone_in_network
@@ -229,7 +229,7 @@ def _plan_and_write(task: _DayTask, warm: object, *, as_json: bool) -> tuple[Day
             else:
                 more["life"] = unfinished.incarnation()
         elif is_sealed and options.seed is None:
-            more["drive"] = ByProcesses(tell=notify)
+            more["drive"] = ProcessSolver(tell=notify)
         plan, summary = plan_with_progress(scenario, options, randomness, **more)
         record = record_of(plan, scenario, summary)
         if target is not None:
@@ -241,7 +241,7 @@ def _plan_and_write(task: _DayTask, warm: object, *, as_json: bool) -> tuple[Day
     if not as_json:
         show_day(scenario, summary, where)
     if is_kept and target is not None:
-        click.echo(left_behind(target), err=True)
+        click.echo(resume_hint(target), err=True)
     return plan, record
 
 
@@ -273,9 +273,9 @@ def _check_resumable(targets: list[Path], scheme: str, *, is_resumed: bool) -> N
         problem = "needs the results folder of the interrupted run"
         raise InputError([Finding("--resume", problem, "name its folder with --out")])
     for target in targets if SCHEMES[scheme].uses_mpc else []:
-        from veilgrid.deploy.local.resume import check_kept
+        from veilgrid.deploy.local.resume import check_journal_folder
 
-        check_kept(target)
+        check_journal_folder(target)
 
 
 def _explain_cold_start(scenario: Scenario, scheme: str, warm: object, *, is_first: bool) -> None:

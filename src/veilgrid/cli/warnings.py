@@ -20,7 +20,7 @@ def tell(remarks: Iterable[Finding]) -> list[str]:
     return lines
 
 
-def tell_of_days(days: Sequence[Scenario]) -> None:
+def print_warnings_of_days(days: Sequence[Scenario]) -> None:
     """Print the warnings of several days, naming the days unless all have the warning."""
     owners: dict[str, list[str]] = {}
     for day in days:

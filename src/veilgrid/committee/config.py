@@ -15,9 +15,9 @@ from veilgrid.analytics.aggregate.program import AggregateQuery
 from veilgrid.analytics.aggregate.query import AggregateSpec, Source
 from veilgrid.analytics.dp.aggregate import NoisyAggregateQuery
 from veilgrid.analytics.local_committee import CommitteeConfig
+from veilgrid.analytics.market.query import MarketQuery, Prices
 from veilgrid.analytics.query import Query
-from veilgrid.committee.market_query import MarketQuery, Prices
-from veilgrid.committee.queries import releases_a_day
+from veilgrid.committee.daily_releases import releases_per_day
 from veilgrid.config import load
 from veilgrid.errors import invariant
 from veilgrid.machine import NodeId
@@ -199,8 +199,8 @@ def _single_query_file(query: NamedQuestion, file: QuestionsFile) -> CommitteeFi
 
 def _capacity_of(file: CommitteeFile) -> Query:
     # Imported here, because only a capacity query needs these slow statistics modules.
+    from veilgrid.analytics.capacity.fleet_query import Fleet, FleetCapacity
     from veilgrid.analytics.capacity.program import FailureModel
-    from veilgrid.committee.capacity_query import Fleet, FleetCapacity
 
     bounds = np.array([(source.lower, source.upper) for source in file.source], np.float64)
     failure = np.array([source.failure for source in file.source], np.float64).T
@@ -294,7 +294,7 @@ class Agreed:
         if file.epsilon is None:
             return AggregateQuery(file.question(), sources)
         where = CommitteeConfig(parties=len(terms.parties), degree=terms.degree)
-        releases = releases_a_day(file.every_s)
+        releases = releases_per_day(file.every_s)
         return NoisyAggregateQuery(
             file.question(), sources, where, file.epsilon, file.delta, releases
         )

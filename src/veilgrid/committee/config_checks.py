@@ -17,7 +17,7 @@ from veilgrid.committee.config import (
     SourceEntry,
     questions_of,
 )
-from veilgrid.committee.queries import DAY_S
+from veilgrid.committee.daily_releases import DAY_S
 from veilgrid.errors import ConfigError, Finding, InputError
 
 _FUNCTION_KEYS: Final = {

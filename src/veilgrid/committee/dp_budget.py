@@ -12,7 +12,7 @@ import msgspec
 
 from veilgrid.analytics.dp.aggregate import NoisyAggregateQuery
 from veilgrid.analytics.query import Query
-from veilgrid.committee.queries import DAY_S
+from veilgrid.committee.daily_releases import DAY_S
 
 NUMBERS_PER_DAY: Final = 1_000_000
 """Round ``k`` of day ``d``, counted from 1970, has the number ``d * NUMBERS_PER_DAY + k``."""

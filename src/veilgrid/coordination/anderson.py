@@ -34,7 +34,9 @@ During a drift the weights are nearly undetermined, and the iterate could jump a
 """
 
 
-def guarded(length: float, drift: float, residual: float, stretch: float) -> tuple[float, float]:
+def safeguard_step(
+    length: float, drift: float, residual: float, stretch: float
+) -> tuple[float, float]:
     """Return the safeguarded step fraction and the next extrapolation factor (1 without drift).
 
     ``length`` is the distance from the plain to the mixed iterate. ``drift`` and ``residual`` are
@@ -247,7 +249,9 @@ class GuardedAnderson:
             return image
         mixed, drift = self._mixer.mix()
         self._plain, self._residual = image, residual
-        reach, self._stretch = guarded(_norm(mixed - image), _norm(drift), residual, self._stretch)
+        reach, self._stretch = safeguard_step(
+            _norm(mixed - image), _norm(drift), residual, self._stretch
+        )
         if reach < 1.0:
             mixed = image + reach * (mixed - image)
         return mixed + self._stretch * drift if self.is_striding else mixed

@@ -12,8 +12,8 @@ from veilgrid.coordination.integer_choices import (
     choices_of,
     energy_value_bound,
     fix_site_decisions,
-    is_broken,
     must_choose_before_bidding,
+    violates_decisions,
 )
 from veilgrid.coordination.outcome import Coordination, Progress, RunStatus
 from veilgrid.errors import Finding, InputError
@@ -117,8 +117,8 @@ def _solve_batch_alone(day: Day, sites: list[Site]) -> tuple[Solution, list[Floa
     setpoints = unstack(sites, solution.x[:width])
     is_solved = solution.status is SolveStatus.OPTIMAL
     for index, (site, x) in enumerate(zip(sites, setpoints, strict=True)):
-        if is_solved and is_broken(site, x):
-            setpoints[index] = chosen_alone(day, site)
+        if is_solved and violates_decisions(site, x):
+            setpoints[index] = plan_site_alone(day, site)
     price = -solution.multipliers[len(stacked.lower) : len(stacked.lower) + len(demand)]
     return solution, setpoints, price.reshape(len(sites), count)
 
@@ -129,7 +129,7 @@ def solve_site_mixed_integer(day: Day, site: Site) -> MixedSolution:
     return solve_mixed(problem.problem(), choices_of([site], 2 * day.interval_count))
 
 
-def chosen_alone(day: Day, site: Site) -> Floats:
+def plan_site_alone(day: Day, site: Site) -> Floats:
     """Return a site's optimal set-points at the tariff, respecting its integer decisions."""
     solution = solve_site_mixed_integer(day, site)
     if not len(solution.x):
@@ -137,7 +137,7 @@ def chosen_alone(day: Day, site: Site) -> Floats:
     return np.clip(solution.x[: len(site.linear)], site.lower, site.upper)
 
 
-def with_own_choices(day: Day, site: Site) -> Site:
+def fix_standalone_decisions(day: Day, site: Site) -> Site:
     """Fix a site's integer decisions, before coordination, to those of stand-alone operation.
 
     Only the site's problem and the public tariff are needed. The direction of a device is fixed
@@ -146,14 +146,14 @@ def with_own_choices(day: Day, site: Site) -> Site:
     """
     if not must_choose_before_bidding(site, day.sell):
         return site
-    x = chosen_alone(day, site)
+    x = plan_site_alone(day, site)
     return replace(fix_site_decisions(site, x, energy_value_bound(site, day.sell)), uncontrolled=x)
 
 
-def with_own_rule_choices(day: Day) -> Day:
+def fix_rule_decisions(day: Day) -> Day:
     """Fix the decisions of sites with minimum run times or grid rules, to get a convex problem."""
     sites = [
-        with_own_choices(day, site) if site.min_runs or site.conditions else site
+        fix_standalone_decisions(day, site) if site.min_runs or site.conditions else site
         for site in day.sites
     ]
     return replace(day, sites=tuple(sites))
@@ -374,7 +374,7 @@ def _least_violation(problem: Central) -> tuple[tuple[int, int, float], ...]:
             soft[first + position] = 1.0 / largest if largest > 0.0 else 1.0
         relaxation = solve_elastic(program, soft)
         if relaxation.is_hard_infeasible:
-            raise InputError(site_findings(sites, problem.day.network.base_mva))
+            raise InputError(diagnose_infeasible_sites(sites, problem.day.network.base_mva))
         if not problem.grow(unstack(sites, relaxation.x)):
             break
     return tuple(
@@ -386,7 +386,7 @@ def _least_violation(problem: Central) -> tuple[tuple[int, int, float], ...]:
     )
 
 
-def site_findings(sites: list[Site], base_mva: float | None = None) -> list[Finding]:
+def diagnose_infeasible_sites(sites: list[Site], base_mva: float | None = None) -> list[Finding]:
     """Return a validation error for each infeasible site, naming the conflicting constraints.
 
     Amounts are in MW and MWh if the base power is given, and in per-unit otherwise.

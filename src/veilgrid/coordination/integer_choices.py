@@ -58,7 +58,7 @@ def _conditions_of(sites: Sequence[Site], extra_count: int) -> Conditions | None
     return Conditions(np.concatenate(variables), rows, np.concatenate(tight), np.concatenate(loose))
 
 
-def is_broken(site: Site, x: Floats) -> bool:
+def violates_decisions(site: Site, x: Floats) -> bool:
     """Return whether set-points violate one of the site's integer decisions."""
     choices = choices_of([site])
     return bool(
@@ -71,7 +71,7 @@ def is_broken(site: Site, x: Floats) -> bool:
 
 def violation(site: Site, x: Floats) -> float:
     """Return the largest violation of the site's integer decisions, in per-unit."""
-    if not chooses(site):
+    if not has_integer_decisions(site):
         return 0.0
     choices = choices_of([site])
     overlap = np.minimum(x[choices.either[:, 0]], x[choices.either[:, 1]])
@@ -82,7 +82,7 @@ def violation(site: Site, x: Floats) -> float:
     )
 
 
-def chooses(site: Site) -> bool:
+def has_integer_decisions(site: Site) -> bool:
     """Return whether any of the site's devices has an integer decision."""
     return bool(site.either) or bool(site.least.any())
 
@@ -151,7 +151,7 @@ def find_profitable_cycling(site: Site, price: Floats) -> "np.typing.NDArray[np.
     return np.asarray(np.tile(effective_price <= 0.0, len(site.either)) | (pair_cost < 0.0))
 
 
-def bounded_day(day: Day, setpoints: Sequence[Floats], price_p: Floats) -> Day:
+def fix_day_decisions(day: Day, setpoints: Sequence[Floats], price_p: Floats) -> Day:
     """Fix the integer decisions of all sites to those of a plan, at prices (bus, interval)."""
     parts = zip(day.sites, setpoints, price_p, strict=True)
     return replace(day, sites=tuple(fix_site_decisions(site, x, price) for site, x, price in parts))
@@ -163,7 +163,7 @@ def fix_site_decisions(site: Site, x: Floats, price: Floats) -> Site:
     A direction is fixed only where necessary: where ``x`` flows both ways, or where doing so would
     be profitable at ``price`` (interval,).
     """
-    if not chooses(site):
+    if not has_integer_decisions(site):
         return site
     lower, upper, choices = site.lower.copy(), site.upper.copy(), choices_of([site])
     forward, backward = choices.either.T
@@ -187,11 +187,11 @@ def fix_site_decisions(site: Site, x: Floats, price: Floats) -> Site:
     return replace(site, lower=np.minimum(lower, upper), upper=upper, row_upper=row_upper)
 
 
-def tidied(site: Site, x: Floats) -> Floats:
+def cancel_simultaneous_flow(site: Site, x: Floats) -> Floats:
     """Cancel simultaneous flow in both directions due to rounding, keeping the net demand."""
     forward, backward = choices_of([site]).either.T
     overlap = np.minimum(x[forward], x[backward])
-    if not overlap.any() or is_broken(site, x):
+    if not overlap.any() or violates_decisions(site, x):
         return x
     x = x.copy()
     x[forward] -= overlap

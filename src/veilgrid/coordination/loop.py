@@ -14,7 +14,7 @@ from typing import Final, NamedTuple, Protocol
 import numpy as np
 
 from veilgrid.coordination._traffic_model import estimate_traffic
-from veilgrid.coordination.baselines import least_violation, site_findings
+from veilgrid.coordination.baselines import diagnose_infeasible_sites, least_violation
 from veilgrid.coordination.coordinator import (
     Coordinator,
     ExchangeSettings,
@@ -52,7 +52,7 @@ FEASIBILITY_TOLERANCE = 1e-5
 """
 
 
-class Ask(StrEnum):
+class SubproblemKind(StrEnum):
     """The kind of subproblem that the sites solve next: proximal, or a best response to prices."""
 
     TARIFF = "tariff"
@@ -113,18 +113,18 @@ class Loop:
             self.offer = ExchangeState(
                 target_p=zeros, target_q=zeros, price_p=zeros + rule.buy, price_q=zeros
             )
-            self.question: Ask | None = Ask.TARIFF
+            self.question: SubproblemKind | None = SubproblemKind.TARIFF
         else:
             coordinator.start(opening)
-            self.offer, self.question = coordinator.offer(), Ask.NEAR
+            self.offer, self.question = coordinator.offer(), SubproblemKind.NEAR
             self.result = coordinator.result
 
     def take(self, answer: SiteAnswer, own_cost: float = 0.0) -> None:
         """Process the flexible sites' solutions. ``own_cost`` is their device cost, if known."""
         coordinator, members = self.coordinator, self.coordinator.members
         self.iteration, self._own_cost = self.iteration + 1, own_cost
-        self._is_first = self.question is Ask.TARIFF
-        if self.question is Ask.TARIFF:
+        self._is_first = self.question is SubproblemKind.TARIFF
+        if self.question is SubproblemKind.TARIFF:
             opening = replace(self.offer, target_p=answer.demand_p, target_q=answer.demand_q)
             coordinator.start(opening)
             self.offer = coordinator.offer()
@@ -137,7 +137,7 @@ class Loop:
         demand_p[members], demand_q[members] = answer.demand_p, answer.demand_q
         self.demand = demand_p, demand_q
         if self.rule.is_promising(self.result, demand_p, demand_q, own_cost, coordinator.primal):
-            self.question = Ask.CHEAPEST
+            self.question = SubproblemKind.CHEAPEST
         else:
             self.go_on()
 
@@ -159,7 +159,7 @@ class Loop:
             self.offer = self.coordinator.offer()
         elif self._last is not None:
             self.offer = self.coordinator.resume(self._last) or self.offer
-        self.question = Ask.NEAR
+        self.question = SubproblemKind.NEAR
 
     def without(self, buses: Sequence[int], demand_p: Floats, demand_q: Floats) -> "Loop":
         """Return a loop that continues from the current iterate without the sites at ``buses``.
@@ -172,7 +172,9 @@ class Loop:
             offer = offer.without(coordinator.members.index(bus))
             coordinator = coordinator.without(bus)
         rule = replace(self.rule, retry=Retry(), is_close=False)
-        opening = offer if coordinator.members and self.question is not Ask.TARIFF else None
+        opening = (
+            offer if coordinator.members and self.question is not SubproblemKind.TARIFF else None
+        )
         remaining = Loop(coordinator, rule, demand_p, demand_q, opening=opening, last=self._last)
         remaining.iteration = self.iteration
         return remaining
@@ -192,7 +194,7 @@ class Loop:
 class Sites(Protocol):
     """A solver for the subproblems of the flexible sites."""
 
-    def answer(self, question: Ask, offer: ExchangeState, iteration: int) -> SiteAnswer:
+    def answer(self, question: SubproblemKind, offer: ExchangeState, iteration: int) -> SiteAnswer:
         """Solve the subproblems for these targets and prices. Arrays are (member, interval)."""
         ...
 
@@ -214,7 +216,7 @@ class LocalSites:
 
     def answer(
         self,
-        question: Ask,
+        question: SubproblemKind,
         offer: ExchangeState,
         iteration: int,  # noqa: ARG002 - used by implementations that record it
     ) -> SiteAnswer:
@@ -225,10 +227,16 @@ class LocalSites:
         InputError
             The constraints of a site are infeasible.
         """
-        solver = self._proximal_solver(offer.stiffness) if question is Ask.NEAR else self._cheapest
+        solver = (
+            self._proximal_solver(offer.stiffness)
+            if question is SubproblemKind.NEAR
+            else self._cheapest
+        )
         solution = solver.answer(offer.price_p, offer.price_q, offer.target_p, offer.target_q)
-        if question is Ask.TARIFF and not all(map(_is_feasible, self._sites, solution.setpoints)):
-            findings = site_findings(self._sites)
+        if question is SubproblemKind.TARIFF and not all(
+            map(_is_feasible, self._sites, solution.setpoints)
+        ):
+            findings = diagnose_infeasible_sites(self._sites)
             if findings:
                 raise InputError(findings)
         self._last = solution
@@ -272,7 +280,7 @@ def without(day: Day, index: int) -> Day:
     return replace(day, sites=tuple(fixed if i == index else s for i, s in enumerate(day.sites)))
 
 
-class Coordinated(NamedTuple):
+class CoordinationRun(NamedTuple):
     """The outcome of a coordination run, with a trace of its iterations.
 
     Attributes
@@ -299,7 +307,7 @@ def coordinate(
     settings: ExchangeSettings,
     start: object = None,
     progress: ProgressSink | None = None,
-) -> Coordinated:
+) -> CoordinationRun:
     """Run ADMM for one day with the given subproblem solver.
 
     Parameters
@@ -326,7 +334,7 @@ def coordinate(
     try:
         while loop.question is not None:
             iteration = len(history) + 1
-            if loop.question is Ask.CHEAPEST:
+            if loop.question is SubproblemKind.CHEAPEST:
                 checked.append(len(history))
                 loop.check(sites.site_gap(loop.offer, iteration))
             else:
@@ -340,7 +348,7 @@ def coordinate(
                 history.append(Progress(iteration, loop.primal, loop.dual, cost))
                 if progress is not None:
                     progress(history[-1])
-            if loop.question is not Ask.CHEAPEST and loop.is_suspect:
+            if loop.question is not SubproblemKind.CHEAPEST and loop.is_suspect:
                 violations = least_violation(day, limits)
                 if violations:
                     loop.status = RunStatus.INFEASIBLE
@@ -358,7 +366,7 @@ def coordinate(
         violations=violations,
         warm=loop.offer,
     )
-    return Coordinated(outcome, checked, announced)
+    return CoordinationRun(outcome, checked, announced)
 
 
 def _create_loop(

@@ -13,10 +13,10 @@ import numpy as np
 
 from veilgrid.coordination.baselines import Central, solve_site_mixed_integer, stack
 from veilgrid.coordination.integer_choices import (
-    bounded_day,
     choices_of,
-    chooses,
-    is_broken,
+    fix_day_decisions,
+    has_integer_decisions,
+    violates_decisions,
     violation,
 )
 from veilgrid.coordination.network_step import NetworkStep, NetworkTarget
@@ -235,15 +235,17 @@ def _with_choices(
     integrality_cost = sum(
         max(_least_cost(day.sites[i], target, i) - _cost_at(day.sites[i], target, i, x), 0.0)
         for i, x in zip(day.flexible, answer.setpoints, strict=True)
-        if is_broken(day.sites[i], x)
+        if violates_decisions(day.sites[i], x)
     )
     bound, size = certificate.bound + integrality_cost, turnover(day, certificate.cost)
-    if (certificate.cost - bound) / size <= GAP_MAX or not any(chooses(site) for site in day.sites):
+    if (certificate.cost - bound) / size <= GAP_MAX or not any(
+        has_integer_decisions(site) for site in day.sites
+    ):
         return replace(certificate, bound=bound, gap=(certificate.cost - bound) / size)
     if sum(len(site.linear) for site in day.sites) <= SMALL:
         whole = Central(day, limits, stack(list(day.sites)), [])
         bound = max(bound, min(whole.mixed().bound, certificate.cost))
-    fixed_day = bounded_day(day, setpoints, target.price_p)
+    fixed_day = fix_day_decisions(day, setpoints, target.price_p)
     responses = solve_best_responses(fixed_day, target.price_p, target.price_q)
     fixed_bound = lagrangian(fixed_day, responses, target.price_p, target.price_q) - float(
         target.rent.sum()
@@ -298,7 +300,9 @@ def certify_alone(day: Day, setpoints: list[Floats], price_p: Floats) -> DayCert
     for index, x in zip(day.flexible, answer.setpoints, strict=True):
         site = day.sites[index]
         relaxed_cost = site.cost(x) + float(price[index] @ site.demand_p(x))
-        if chooses(site) and costs[index] - relaxed_cost > NEGLIGIBLE * turnover(day, cost):
+        if has_integer_decisions(site) and costs[index] - relaxed_cost > NEGLIGIBLE * turnover(
+            day, cost
+        ):
             bound += max(solve_site_mixed_integer(day, site).bound - relaxed_cost, 0.0)
     return DayCertificate(
         primal=primal_violation(day, limits, setpoints),

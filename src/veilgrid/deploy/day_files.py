@@ -34,7 +34,7 @@ from veilgrid.deploy.report_tables import (
     table_in,
 )
 from veilgrid.deploy.settings import Settings
-from veilgrid.deploy.telemetry import laid_over
+from veilgrid.deploy.telemetry import apply_reports
 from veilgrid.errors import Finding, InputError, SetupError
 from veilgrid.files import PRIVATE_FILE, PRIVATE_FOLDER, atomic_folder, write_file
 from veilgrid.grid.horizon import Horizon
@@ -94,7 +94,7 @@ def at_gate_closure(settings: Settings, turn: Turn, inputs: DayInputs | None = N
     return replace(run_settings, day_folder=target)
 
 
-def keep_plan(settings: Settings, sites: list[dict[str, Any]]) -> None:
+def store_plan(settings: Settings, sites: list[dict[str, Any]]) -> None:
     """Store the plan of a run, because the next day starts with the energy that it leaves."""
     if settings.turn is None or settings.me.role != "site":
         return
@@ -170,7 +170,7 @@ def _prepare_bid(
     # The plan predicts a battery's energy at midnight better than a measurement at noon does.
     ahead = {name: state for name, state in recent.items() if name not in carried} | supplied
     scenario = begun_with(scenario, carried, "the last plan leaves")
-    scenario = laid_over(scenario, replace(reports, states={} if turn.since else ahead))
+    scenario = apply_reports(scenario, replace(reports, states={} if turn.since else ahead))
     return scenario, {name: state.energy_mwh for name, state in (supplied | recent).items()}, errors
 
 
@@ -248,14 +248,14 @@ def reports_folder(settings: Settings) -> Path:
     return settings.state_folder / "reports"
 
 
-def forecast_errors_in(folder: Path) -> dict[str, Floats]:
+def read_forecast_errors(folder: Path) -> dict[str, Floats]:
     """Return the error samples of the buses whose bid was a forecast, from a run's snapshot."""
     path = folder / _ERRORS
     samples = json.loads(path.read_bytes()) if path.exists() else {}
     return {bus: np.array(values) for bus, values in samples.items()}
 
 
-def measured_in(folder: Path) -> dict[str, float]:
+def read_measured_energy(folder: Path) -> dict[str, float]:
     """Return the devices' stored energy at gate closure in MWh, from a run's snapshot."""
     energies: dict[str, float] = json.loads((folder / _MEASURED).read_bytes())
     return energies

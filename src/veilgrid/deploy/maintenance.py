@@ -108,7 +108,9 @@ def prune(settings: Settings, now_s: float) -> list[Path]:
 
 
 @contextlib.contextmanager
-def maintained(settings: Settings, on_expiry: Callable[[float], None]) -> Iterator[None]:
+def background_maintenance(
+    settings: Settings, on_expiry: Callable[[float], None]
+) -> Iterator[None]:
     """Renew and prune from a background thread; ``on_expiry`` gets the certificate's expiry."""
     stopped = threading.Event()
 

@@ -37,7 +37,7 @@ def _missing_files(settings: Settings, now_s: float) -> Iterator[str]:
     deployment = settings.deployment
     if deployment.register:
         try:
-            settings.register_octets()
+            settings.read_public_parameters()
         except SetupError as error:
             yield str(error)
     if deployment.attested and settings.me.role != "operator":

@@ -17,21 +17,21 @@ import numpy as np
 from veilgrid.errors import Finding, InputError, SetupError
 from veilgrid.files import write_file
 from veilgrid.grid.horizon import Horizon
-from veilgrid.scenario.discovery import File, concerns, found_files, may_be_input
+from veilgrid.scenario.discovery import File, match_files, may_be_input, refers_to_table
 from veilgrid.scenario.downloads.time_columns import ALIASES, on_clock, zone_named
 from veilgrid.scenario.timestamps import parse_times, times_of
 from veilgrid.tables.reader import (
-    Finder,
+    HeaderMatcher,
     Notes,
     Row,
     Table,
-    Wanted,
-    check_strangers,
+    TableSchema,
+    check_unknown_columns,
     csv_text,
+    merge_repeated_findings,
     number,
     read_sheet,
     table_of,
-    told_once,
 )
 
 STATES: Final = "states.csv"
@@ -104,15 +104,15 @@ def parse_reports(
     states = read_states(states_file, notes, horizon)
     forecasts: dict[str, list[Step]] = {}
     units = {"available_mw": forecasts_file.unit} if forecasts_file and forecasts_file.unit else {}
-    schema = Wanted(required=("device", "time", "minutes", "available_mw"), written=units)
+    schema = TableSchema(required=("device", "time", "minutes", "available_mw"), written=units)
     for table, row, time in _rows(forecasts_file, schema, horizon, notes):
         minutes, power = (_number(table, row, name, notes) for name in schema.required[2:])
         if minutes == 0.0:
             notes.fault(table.at(row.line, "minutes"), "is 0, must be > 0")
         forecasts.setdefault(row.cells["device"], []).append(Step(time, minutes, power))
     if notes.findings:
-        raise InputError(told_once(notes.findings))
-    return Reports(states, forecasts, told_once(notes.remarks))
+        raise InputError(merge_repeated_findings(notes.findings))
+    return Reports(states, forecasts, merge_repeated_findings(notes.remarks))
 
 
 def read_states(
@@ -120,7 +120,7 @@ def read_states(
 ) -> dict[str, DeviceState]:
     """Read a table of stored energy. Of several rows for one device, the latest is used."""
     units = {"energy_mwh": file.unit} if file and file.unit else {}
-    schema = Wanted(required=("device", "energy_mwh"), optional=("time",), written=units)
+    schema = TableSchema(required=("device", "energy_mwh"), optional=("time",), written=units)
     states: dict[str, DeviceState] = {}
     lines: dict[str, int] = {}
     for table, row, time in _rows(file, schema, horizon, notes):
@@ -149,27 +149,27 @@ def table_in(folder: Path, name: str, notes: Notes) -> File | None:
     files = {}
     for path in folder.glob("[!.~]*"):
         try:
-            if concerns(path.name, (name,)):
+            if refers_to_table(path.name, (name,)):
                 files[path.name] = path.read_bytes()
         except OSError as error:
             notes.fault(path.name, f"cannot be read: {error.strerror}")
-    return found_files(files, (name,), notes).get(name)
+    return match_files(files, (name,), notes).get(name)
 
 
 def _rows(
-    file: File | None, schema: Wanted, horizon: Horizon | None, notes: Notes
+    file: File | None, schema: TableSchema, horizon: Horizon | None, notes: Notes
 ) -> Iterator[tuple[Table, Row, str]]:
     """Yield each row with its time in ISO 8601, or with nothing if an optional time is absent."""
-    sheet = read_sheet(file.name, file.data, Finder(schema), notes) if file else None
+    sheet = read_sheet(file.name, file.data, HeaderMatcher(schema), notes) if file else None
     if file is None or sheet is None:
         return
-    header = sheet.rows[Finder(schema).header_row(sheet.rows)[0]][1]
+    header = sheet.rows[HeaderMatcher(schema).header_row(sheet.rows)[0]][1]
     zones = {label: zone for label in header if (zone := zone_named(label))}
-    finder = Finder(replace(schema, also={"time": (*ALIASES["time"], *zones)}))
+    finder = HeaderMatcher(replace(schema, also={"time": (*ALIASES["time"], *zones)}))
     table = table_of(file.name, sheet, finder, notes)
     if table is None:
         return
-    check_strangers(table, (*schema.required, *schema.optional), notes)
+    check_unknown_columns(table, (*schema.required, *schema.optional), notes)
     clock = horizon and on_clock(horizon, next(iter(zones.values()), None))
     groups: dict[str, list[Row]] = {}
     for row in table.rows:

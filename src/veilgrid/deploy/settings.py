@@ -255,7 +255,7 @@ class Settings:
         names = {"prefix": mqtt.prefix, "discovery": mqtt.discovery}
         return broker_at(mqtt.broker, mqtt.user, password, authority, where=where, **names)
 
-    def register_octets(self) -> bytes:
+    def read_public_parameters(self) -> bytes:
         """Return the public parameters, checked against their hash in the membership file.
 
         Raises

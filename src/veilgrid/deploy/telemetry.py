@@ -27,23 +27,23 @@ from veilgrid.grid.devices import Device
 from veilgrid.grid.horizon import Horizon
 from veilgrid.grid.network import Floats
 from veilgrid.plan.carry_over import begun_with
-from veilgrid.scenario.discovery import found_files, unused_files
+from veilgrid.scenario.discovery import match_files, unused_files
 from veilgrid.scenario.downloads.uneven import overlaps
 from veilgrid.scenario.plausibility import power_ceiling
 from veilgrid.scenario.scenario import Scenario
-from veilgrid.tables.encoding import folded
+from veilgrid.tables.encoding import fold_name
 from veilgrid.tables.reader import (
     Notes,
-    meant,
-    several,
+    format_names,
+    suggest_name,
 )
-from veilgrid.tables.units import shown_power
+from veilgrid.tables.units import format_power
 
 __all__ = [
     "DeviceState",
     "Reports",
     "Step",
-    "laid_over",
+    "apply_reports",
     "read_reports",
     "report_files",
     "with_reports",
@@ -68,7 +68,7 @@ def with_reports(scenario: Scenario, files: Mapping[str, bytes]) -> Scenario:
     """
     notes, known = Notes(), (STATES, FORECASTS, ENERGY)
     unused = unused_files(files, known)
-    tables = found_files({name: files[name] for name in files if name not in unused}, known, notes)
+    tables = match_files({name: files[name] for name in files if name not in unused}, known, notes)
     if STATES in tables and ENERGY in tables:
         unused.append(tables[ENERGY].name)
     for name in unused:
@@ -78,10 +78,10 @@ def with_reports(scenario: Scenario, files: Mapping[str, bytes]) -> Scenario:
     if not reports.states and not reports.forecasts:
         problem = f"has no row in a {STATES} or {FORECASTS}, so nothing is taken from it"
         reports = replace(reports, remarks=(*reports.remarks, Finding("--reported", problem)))
-    return laid_over(scenario, reports)
+    return apply_reports(scenario, reports)
 
 
-def laid_over(scenario: Scenario, reports: Reports) -> Scenario:
+def apply_reports(scenario: Scenario, reports: Reports) -> Scenario:
     """Return the scenario with the reported stored energy and forecasts.
 
     Its warnings say which reports were used, and why the others were not.
@@ -113,11 +113,11 @@ def _by_device(
     names = [device.name for device in scenario.devices]
     spellings: dict[str, list[str]] = {}
     for name in names:
-        spellings.setdefault(folded(name), []).append(name)
+        spellings.setdefault(fold_name(name), []).append(name)
     matched: dict[str, _Report] = {}
     unknown = []
     for spelling, report in reports.items():
-        similar = spellings.get(folded(spelling), [])
+        similar = spellings.get(fold_name(spelling), [])
         if spelling not in similar and len(similar) != 1:
             unknown.append(spelling)
             continue
@@ -126,13 +126,15 @@ def _by_device(
             notes.remark(f"report of {name}", f"exists in two spellings; {spelling!r} is used")
         matched[name] = report
     if unknown:
-        problem = f"reported for {several(sorted(unknown))}, which {scenario.name} does not have"
-        notes.remark("reports of devices", problem, meant(unknown[0], names))
+        problem = (
+            f"reported for {format_names(sorted(unknown))}, which {scenario.name} does not have"
+        )
+        notes.remark("reports of devices", problem, suggest_name(unknown[0], names))
     return matched
 
 
 def _is_usable(device: Device, state: DeviceState, horizon: Horizon, notes: Notes) -> bool:
-    where, energy = f"reported state of {device.name}", f"{shown_power(state.energy_mwh)}h"
+    where, energy = f"reported state of {device.name}", f"{format_power(state.energy_mwh)}h"
     if not hasattr(device, "energy_initial_mwh"):
         advice = "lower energy_required_kwh instead" * hasattr(device, "energy_required_mwh")
         notes.remark(
@@ -142,7 +144,7 @@ def _is_usable(device: Device, state: DeviceState, horizon: Horizon, notes: Note
     capacity = float(getattr(device, "energy_max_mwh", 0.0))
     if state.energy_mwh > _ROUNDING * capacity:
         problem = (
-            f"is not used: it is {energy}, but the device holds {shown_power(capacity)}h at most"
+            f"is not used: it is {energy}, but the device holds {format_power(capacity)}h at most"
         )
         notes.remark(where, problem, "is it in per cent or in another unit?")
         return False
@@ -188,10 +190,10 @@ def _forecast(
         return None
     peak, rating = float(means[is_covered].max()), float(getattr(device, "p_max_mw", np.inf))
     ceiling = power_ceiling(device, scenario.network)
-    limit = f"at most {shown_power(ceiling)} is plausible"
+    limit = f"at most {format_power(ceiling)} is plausible"
     if 0.0 < rating < ceiling:
-        limit = f"p_max is {shown_power(rating)}"
-    problem = f"peaks at {shown_power(peak)}, but {limit}"
+        limit = f"p_max is {format_power(rating)}"
+    problem = f"peaks at {format_power(peak)}, but {limit}"
     if peak > ceiling:
         notes.remark(where, f"is not used: it {problem}", "is the unit right?")
         return None
@@ -217,6 +219,6 @@ def _timeline(
         powers[low:high] = step.available_mw
     if replaced:
         notes.remark(
-            where, f"has rows that overlap at {several(replaced)}; the later rows are used"
+            where, f"has rows that overlap at {format_names(replaced)}; the later rows are used"
         )
     return edges, powers

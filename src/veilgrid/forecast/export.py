@@ -31,7 +31,7 @@ from veilgrid.forecast.rolling import (
 from veilgrid.grid.network import Floats
 from veilgrid.grid.windows import Window, windows_in
 from veilgrid.scenario.scenario import Scenario
-from veilgrid.tables.reader import csv_text, several
+from veilgrid.tables.reader import csv_text, format_names
 
 QUANTILES: Final = (0.1, 0.5, 0.9)
 QUANTILE_FILE: Final = "quantiles/forecast.csv"
@@ -173,7 +173,7 @@ def _cut_with_windows(
             warnings.append(Finding(f"device {device.name}", problem, advice))
     if left_out:
         problem = (
-            f"devices whose window is not within the horizon are left out: {several(left_out)}"
+            f"devices whose window is not within the horizon are left out: {format_names(left_out)}"
         )
         warnings.append(Finding("devices.csv", problem, "change --day or --hours to include them"))
     return replace(scenario, devices=tuple(devices))

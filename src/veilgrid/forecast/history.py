@@ -17,7 +17,7 @@ from veilgrid.scenario.discovery import may_be_input
 from veilgrid.scenario.folders import bundled_scenarios, open_scenario
 from veilgrid.scenario.recording import Recording, read_forecast_tables, read_recording
 from veilgrid.scenario.scenario import Scenario
-from veilgrid.tables.reader import Notes, several
+from veilgrid.tables.reader import Notes, format_names
 
 SHORT_HISTORY_DAYS = 7
 """A history of fewer days gets a warning."""
@@ -107,7 +107,7 @@ class History:
         if "load_q" in masks and np.array_equal(masks["load_q"], masks.get("load_p", ())):
             del masks["load_q"]
         return {
-            f"{several(files[name])}, column {several(columns[name])}": masks[name]
+            f"{format_names(files[name])}, column {format_names(columns[name])}": masks[name]
             for name in masks
         }
 
@@ -125,7 +125,7 @@ def describe_gaps(horizon: Horizon, start: int, mask: NDArray[np.bool_]) -> str:
             spans.append(f"on {first} from {begin:%H:%M} to {end:%H:%M}")
         else:
             spans.append(f"from {begin:%Y-%m-%d %H:%M} to {end:%Y-%m-%d %H:%M}")
-    return several(spans)
+    return format_names(spans)
 
 
 def parse_date(value: str | date, option: str) -> date:

@@ -15,7 +15,7 @@ from numpy.typing import NDArray
 from veilgrid.errors import Finding, invariant
 from veilgrid.grid.network import Floats, Integers, Network, Tree
 from veilgrid.kernels import Kernel
-from veilgrid.tables.reader import several
+from veilgrid.tables.reader import format_names
 
 Complexes = NDArray[np.complex128]
 
@@ -285,7 +285,7 @@ def electrical_check(network: Network, demand_p: Floats, demand_q: Floats) -> El
         collapsed = np.flatnonzero(~is_converged)
         findings.append(
             Finding(
-                f"interval {several(collapsed)}",
+                f"interval {format_names(collapsed)}",
                 "no AC power flow exists: the voltage collapses",
                 "the demands are beyond what the network can carry",
             )

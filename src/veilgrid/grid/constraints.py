@@ -141,7 +141,7 @@ class Builder:
             linear=np.concatenate(self.parts["linear"]),
             lower=np.concatenate(self.parts["low"]),
             upper=np.concatenate(self.parts["high"]),
-            matrix=assembled(placed, (height, width)).tocsc(),
+            matrix=assemble_blocks(placed, (height, width)).tocsc(),
             row_lower=np.concatenate([low for _, _, low, _ in self.rows] or [empty]),
             row_upper=np.concatenate([high for *_, high in self.rows] or [empty]),
             rows=tuple((name, len(low)) for name, _, low, _ in self.rows),
@@ -162,7 +162,7 @@ class Builder:
         return sparse.csr_matrix((data, (np.tile(interval, len(chosen)), columns)), shape=shape)
 
 
-def assembled(
+def assemble_blocks(
     parts: list[tuple[int, int, sparse.spmatrix]], shape: tuple[int, int]
 ) -> sparse.coo_matrix:
     """Assemble a matrix of ``shape`` from blocks, each given with its top row and left column.

@@ -18,7 +18,7 @@ from dataclasses import dataclass, field, replace
 import numpy as np
 from scipy import sparse
 
-from veilgrid.grid.constraints import Block, Builder, assembled
+from veilgrid.grid.constraints import Block, Builder, assemble_blocks
 from veilgrid.grid.horizon import Horizon
 from veilgrid.grid.network import BusId, Floats
 from veilgrid.grid.site import Site
@@ -134,7 +134,9 @@ def _charges(contract: Contract, buy: Floats, sell: Floats) -> Charges:
     )
 
 
-def charged(site: Site, charges: Charges | None, horizon: Horizon, base_mva: float) -> Site:
+def add_contract_charges(
+    site: Site, charges: Charges | None, horizon: Horizon, base_mva: float
+) -> Site:
     """Add the variables ``import``, ``export`` and ``peak``, on which charges are paid."""
     if charges is None:
         return site
@@ -156,7 +158,7 @@ def charged(site: Site, charges: Charges | None, horizon: Horizon, base_mva: flo
         linear=np.concatenate([site.linear, block.linear]),
         lower=np.concatenate([site.lower, lower]),
         upper=np.concatenate([site.upper, upper]),
-        matrix=assembled(parts, (height + len(block.row_lower), width + added)).tocsc(),
+        matrix=assemble_blocks(parts, (height + len(block.row_lower), width + added)).tocsc(),
         row_lower=np.concatenate([site.row_lower, block.row_lower]),
         row_upper=np.concatenate([site.row_upper, block.row_upper]),
         row_names=(*site.row_names, *(("contract", *row) for row in block.rows)),

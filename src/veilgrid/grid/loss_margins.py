@@ -26,7 +26,7 @@ def with_whole_ratings(limits: Limits) -> Limits:
     """Widen the rating polygons so that their sides touch the circle of the full rating.
 
     Between the tangent points, a plan may then exceed the rating by up to 0.5 %. If it does,
-    :func:`corrected` removes the excess.
+    :func:`tighten_limits` removes the excess.
     """
     if not len(limits.rated):
         return limits
@@ -38,7 +38,7 @@ def with_whole_ratings(limits: Limits) -> Limits:
     return replace(limits, correction=before._replace(rating=wider))
 
 
-def corrected(network: Network, limits: Limits, demand_p: Floats, demand_q: Floats) -> Limits:
+def tighten_limits(network: Network, limits: Limits, demand_p: Floats, demand_q: Floats) -> Limits:
     """Tighten limits by the difference between a plan's AC power flow and LinDistFlow.
 
     Parameters
@@ -92,10 +92,10 @@ def _voltage_error_at_limit(exact: AcState, linear: Flows, limit: Floats, slack:
     at its limit where ``D + k D^2 = slack - limit``.
     """
     error = linear.voltage_squared - np.abs(exact.voltage) ** 2
-    return carried_over(error, slack - linear.voltage_squared, slack - limit)
+    return extrapolate_error(error, slack - linear.voltage_squared, slack - limit)
 
 
-def carried_over(error: Floats, drop: Floats, drop_at_limit: Floats | float) -> Floats:
+def extrapolate_error(error: Floats, drop: Floats, drop_at_limit: Floats | float) -> Floats:
     """Extrapolate the linearisation error from the present voltage drop to the drop at the limit.
 
     Parameters

@@ -18,7 +18,7 @@ from veilgrid.grid.ac_power_flow import LIMIT_TOLERANCE_PU, Complexes, Electrica
 from veilgrid.grid.day import Day
 from veilgrid.grid.network import Floats, Integers, Network
 from veilgrid.grid.site import PHASES
-from veilgrid.tables.reader import several
+from veilgrid.tables.reader import format_names
 
 LINE_ZERO_SEQUENCE: Final = 4.0
 """Default zero-sequence over positive-sequence impedance of a line: the neutral is like a phase."""
@@ -217,7 +217,7 @@ def with_phase_check(
 def _findings(network: Network, state: PhaseState) -> Iterator[Finding]:
     """Yield each bus and branch beyond a limit, with its worst phase and interval."""
     if not state.is_converged.all():
-        where = f"interval {several(np.flatnonzero(~state.is_converged))}"
+        where = f"interval {format_names(np.flatnonzero(~state.is_converged))}"
         yield Finding(where, "no three-phase power flow exists: the voltage of a phase collapses")
     if not state.is_converged.any():
         return

@@ -9,7 +9,7 @@ from typing import NamedTuple, NewType
 import numpy as np
 from scipy import sparse
 
-from veilgrid.grid.constraints import assembled
+from veilgrid.grid.constraints import assemble_blocks
 from veilgrid.grid.devices import Device
 from veilgrid.grid.horizon import Horizon
 from veilgrid.grid.network import Floats
@@ -128,7 +128,7 @@ class Site:
 
         def stack_columns(parts: list[sparse.csr_matrix]) -> sparse.csr_matrix:
             corners = [(0, column, part) for column, part in zip(columns, parts, strict=True)]
-            return assembled(corners, (count, width)).tocsr()
+            return assemble_blocks(corners, (count, width)).tocsr()
 
         diagonal = [
             (row, column, block.matrix)
@@ -149,7 +149,7 @@ class Site:
             linear=concatenate_field("linear"),
             lower=concatenate_field("lower"),
             upper=concatenate_field("upper"),
-            matrix=assembled(diagonal, (height, width)).tocsc(),
+            matrix=assemble_blocks(diagonal, (height, width)).tocsc(),
             row_lower=concatenate_field("row_lower"),
             row_upper=concatenate_field("row_upper"),
             row_names=tuple(
@@ -234,7 +234,7 @@ class Site:
         parts = [(0, 0, self.matrix), (height, 0, matrix)]
         return replace(
             self,
-            matrix=assembled(parts, (height + added, width)).tocsc(),
+            matrix=assemble_blocks(parts, (height + added, width)).tocsc(),
             row_lower=np.append(self.row_lower, np.broadcast_to(lower, added)),
             row_upper=np.append(self.row_upper, np.broadcast_to(upper, added)),
             row_names=(*self.row_names, (owner, label, added)),

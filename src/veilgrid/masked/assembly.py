@@ -9,7 +9,7 @@ from typing import Any, Final
 
 import msgspec
 
-from veilgrid.coordination.public.float_bytes import floats_of, octets_of
+from veilgrid.coordination.public.float_bytes import decode_checked_doubles, octets_of
 from veilgrid.coordination.public.public_day import PublicDay, costs_alone
 from veilgrid.coordination.public.public_parameters import Register
 from veilgrid.coordination.public.serialise import (
@@ -253,8 +253,8 @@ def build_operator(
     public = unpack_public(arguments.public)
     shape = (public.register.bus_count, public.register.interval_count)
     demand_p, demand_q = (
-        floats_of(arguments.demand_p, *shape),
-        floats_of(arguments.demand_q, *shape),
+        decode_checked_doubles(arguments.demand_p, *shape),
+        decode_checked_doubles(arguments.demand_q, *shape),
     )
     if demand_p is None or demand_q is None:
         raise ValueError("the public parameters must have one forecast for each bus and interval")

@@ -9,16 +9,16 @@ from typing import Final
 
 import msgspec
 
-from veilgrid.coordination.loop import Ask
+from veilgrid.coordination.loop import SubproblemKind
 from veilgrid.ledger.day.messages import MESSAGES as DAY_MESSAGES
 from veilgrid.ledger.day.messages import ClientRecord
 from veilgrid.ledger.pbft.messages import digest_of, encode
 from veilgrid.ledger.pbft.wal_records import RECORDS as LEDGER_RECORDS
 from veilgrid.masked.task import Claim, WorkerSolution, solution_digest
 
-TARIFF: Final = Ask.TARIFF.value
-NEAR: Final = Ask.NEAR.value
-CHEAPEST: Final = Ask.CHEAPEST.value
+TARIFF: Final = SubproblemKind.TARIFF.value
+NEAR: Final = SubproblemKind.NEAR.value
+CHEAPEST: Final = SubproblemKind.CHEAPEST.value
 VOID: Final = "void"
 """The kind of a step whose solutions are not used, because a site was excluded meanwhile."""
 

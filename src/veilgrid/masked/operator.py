@@ -7,7 +7,7 @@ from typing import Any, Final
 import numpy as np
 
 from veilgrid.coordination.coordinator import ExchangeState
-from veilgrid.coordination.public.float_bytes import floats_of, octets_of
+from veilgrid.coordination.public.float_bytes import decode_checked_doubles, octets_of
 from veilgrid.coordination.public.public_day import PublicDay
 from veilgrid.errors import invariant
 from veilgrid.grid.ac_power_flow import ac_flow
@@ -205,7 +205,8 @@ class Operator:
         """Return whether a declaration is well-formed and matches its bid digests."""
         count = self.public.register.interval_count
         if any(
-            floats_of(demand, count) is None for demand in (declared.demand_p, declared.demand_q)
+            decode_checked_doubles(demand, count) is None
+            for demand in (declared.demand_p, declared.demand_q)
         ):
             return False
         if not all(abs(cost) <= _COST_MAX for cost in declared.costs or ()):
@@ -218,11 +219,14 @@ class Operator:
         bus = self.agreement.buses.index(bus_of(book.site))
         inverse = np.array([register.inverse_penalty_p[bus], register.inverse_penalty_q[bus]])
         inverse = inverse[inverse > 0.0]
-        near, cheapest = floats_of(declared.near, -1), floats_of(declared.cheapest, -1)
-        offset = floats_of(declared.offset, len(inverse) * register.interval_count)
+        near, cheapest = (
+            decode_checked_doubles(declared.near, -1),
+            decode_checked_doubles(declared.cheapest, -1),
+        )
+        offset = decode_checked_doubles(declared.offset, len(inverse) * register.interval_count)
         if near is None or cheapest is None or offset is None or len(near) != len(cheapest):
             return None
-        matrix = floats_of(declared.rows, len(offset), len(near))
+        matrix = decode_checked_doubles(declared.rows, len(offset), len(near))
         if matrix is None:
             return None
         rows = RecoveryRows(matrix=matrix, offset=offset)
@@ -321,7 +325,7 @@ class Operator:
             index = self.agreement.buses.index(bus_of(site))
             count = self.public.register.interval_count
             for demands, data in ((demand_p, declared.demand_p), (demand_q, declared.demand_q)):
-                values = floats_of(data, count)
+                values = decode_checked_doubles(data, count)
                 invariant(values is not None, "declarations were read before")
                 demands[index] = values
         self.session = Session(self.public, self.agreement, bids, demand_p, demand_q, excluded)
@@ -513,8 +517,12 @@ class Operator:
         session, view = self._require_session(), self.ledger.view
         report = session.report
         shape = (len(self.agreement.buses), self.public.register.interval_count)
-        demand_p = floats_of(report.total_p, *shape) if report and report.is_last else None
-        demand_q = floats_of(report.total_q, *shape) if report and report.is_last else None
+        demand_p = (
+            decode_checked_doubles(report.total_p, *shape) if report and report.is_last else None
+        )
+        demand_q = (
+            decode_checked_doubles(report.total_q, *shape) if report and report.is_last else None
+        )
         if status == "converged" and (demand_p is None or demand_q is None):
             status = "refused"
         low = high = 0.0

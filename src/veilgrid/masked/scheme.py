@@ -15,7 +15,7 @@ from threadpoolctl import threadpool_limits
 
 from veilgrid.coordination.baselines import central, least_violation
 from veilgrid.coordination.coordinator import ExchangeState
-from veilgrid.coordination.loop import Ask, Coordinated, without
+from veilgrid.coordination.loop import CoordinationRun, SubproblemKind, without
 from veilgrid.coordination.neighbour.scheme import NeighbourSettings, counted
 from veilgrid.coordination.outcome import Coordination, Interrupted, ProgressSink, RunStatus
 from veilgrid.errors import Finding, InputError, InvariantError
@@ -170,7 +170,7 @@ def _coordinate(
     limits: Limits,
     progress: ProgressSink | None,
     watch: Callable[[Watched], None] | None,
-) -> Coordinated:
+) -> CoordinationRun:
     """Run steps until the day has ended, has proved infeasible, or is interrupted."""
     status, violations, shown = None, tuple[tuple[int, int, float], ...](), 0
     try:
@@ -181,7 +181,7 @@ def _coordinate(
                     watch(_watched(masked_day, session))
                 if progress is not None:
                     progress(session.history[-1])
-            if session.loop.question is not Ask.CHEAPEST and session.loop.is_suspect:
+            if session.loop.question is not SubproblemKind.CHEAPEST and session.loop.is_suspect:
                 violations = least_violation(reduce(without, _excluded(masked_day), day), limits)
                 if violations:
                     status = RunStatus.INFEASIBLE
@@ -190,7 +190,7 @@ def _coordinate(
         status = RunStatus.ABORTED
     session, excluded = _require(masked_day.operator.session), _excluded(masked_day)
     if excluded and set(day.flexible) <= set(excluded):  # Nothing is left to coordinate.
-        return Coordinated(central(reduce(without, excluded, day), limits), (), (), excluded)
+        return CoordinationRun(central(reduce(without, excluded, day), limits), (), (), excluded)
     loop, names = session.loop, () if violations else masked_day.agreement.clients
     outcome = Coordination(
         status=status or loop.status,
@@ -202,7 +202,7 @@ def _coordinate(
         violations=violations,
         warm=loop.offer,
     )
-    return Coordinated(outcome, session.checked, loop.coordinator.network.announced, excluded)
+    return CoordinationRun(outcome, session.checked, loop.coordinator.network.announced, excluded)
 
 
 def _excluded(masked_day: MaskedDay) -> tuple[int, ...]:

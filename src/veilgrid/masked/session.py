@@ -15,9 +15,9 @@ from veilgrid.coordination.coordinator import (
     KnownDay,
     Metric,
 )
-from veilgrid.coordination.loop import Ask, Loop
+from veilgrid.coordination.loop import Loop, SubproblemKind
 from veilgrid.coordination.outcome import Progress, RunStatus
-from veilgrid.coordination.public.float_bytes import floats_of, octets_of
+from veilgrid.coordination.public.float_bytes import decode_checked_doubles, octets_of
 from veilgrid.coordination.public.public_day import PublicDay
 from veilgrid.coordination.site_step import SiteAnswer
 from veilgrid.coordination.stopping_rule import StopRule
@@ -96,7 +96,7 @@ class Session:
     @property
     def kind(self) -> str:
         """The kind of the current subproblem, or of the last one after convergence."""
-        return (self.loop.question or Ask.CHEAPEST).value
+        return (self.loop.question or SubproblemKind.CHEAPEST).value
 
     @property
     def iterations(self) -> int:
@@ -178,7 +178,7 @@ class Session:
         demand_q = np.zeros_like(demand_p)
         self.answers, indices = {}, self.indices
         for position, site in enumerate(self.members):
-            masked = floats_of(received.variables[site], len(self.bids[site].near))
+            masked = decode_checked_doubles(received.variables[site], len(self.bids[site].near))
             invariant(masked is not None, "applied solutions were validated before")
             self.answers[site] = np.asarray(masked)
             demand_p[position], reactive = self.bids[site].demands(self.answers[site])

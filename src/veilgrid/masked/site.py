@@ -8,7 +8,7 @@ from typing import Any
 import numpy as np
 
 from veilgrid.coordination.anderson import IntervalBalance
-from veilgrid.coordination.public.float_bytes import floats_of, octets_of
+from veilgrid.coordination.public.float_bytes import decode_checked_doubles, octets_of
 from veilgrid.grid.network import Floats
 from veilgrid.grid.site import Site
 from veilgrid.ledger.day.client import (
@@ -254,7 +254,9 @@ class EdgeDevices:
         if device is None or device.edge is None or offered.step < view.iteration:
             return []
         due = _problem_due(device.edge, offered)
-        offered_linear = None if due is None else floats_of(offered.linear, len(due.linear))
+        offered_linear = (
+            None if due is None else decode_checked_doubles(offered.linear, len(due.linear))
+        )
         if due is None or offered_linear is None or not agrees(offered_linear, due.linear):
             return []
         digest = self._digest_to_announce(offered, linear_digest(due.digest, offered_linear))
@@ -365,7 +367,7 @@ class EdgeDevices:
 def _problem_due(edge: EdgeDevice, offered: Offered) -> MaskedProblem | None:
     """Return an edge device's problem for the given prices, or None if they are malformed."""
     parts = (offered.price_p, offered.price_q, offered.target_p, offered.target_q)
-    read = [floats_of(part, edge.form.site.interval_count) for part in parts]
+    read = [decode_checked_doubles(part, edge.form.site.interval_count) for part in parts]
     valid = [part for part in read if part is not None]
     if len(valid) < len(parts) or abs(offered.power) > IntervalBalance.POWER_MAX:
         return None

@@ -7,7 +7,7 @@ from typing import Any, Final
 import numpy as np
 
 from veilgrid.coordination.network_step import INNER_MAX, NetworkStep
-from veilgrid.coordination.public.float_bytes import floats_of
+from veilgrid.coordination.public.float_bytes import decode_checked_doubles
 from veilgrid.coordination.public.public_day import PublicDay
 from veilgrid.grid.lindistflow import flows
 from veilgrid.grid.network import Floats
@@ -466,7 +466,7 @@ def payments_of(public: PublicDay, report: StepReport) -> list[int] | None:
     """Return all payments by bus that follow from a last report, integer micro-units."""
     shape = (public.register.bus_count, public.register.interval_count)
     parts = [
-        floats_of(part, *shape)
+        decode_checked_doubles(part, *shape)
         for part in (report.price_p, report.price_q, report.total_p, report.total_q)
     ]
     if any(part is None for part in parts):
@@ -489,7 +489,7 @@ def report_kernel(
     register = public.register
     shape = (register.bus_count, register.interval_count)
     names = ("price_p", "price_q", "total_p", "total_q", "target_p", "target_q")
-    parts = [floats_of(getattr(report, name), *shape) for name in names]
+    parts = [decode_checked_doubles(getattr(report, name), *shape) for name in names]
     if any(part is None for part in parts):
         return False
     price_p, price_q, demand_p, demand_q, target_p, target_q = (
@@ -545,7 +545,7 @@ def _residual_holds(public: PublicDay, report: StepReport, proposal: ProposeIter
         return True
     shape = (len(report.members), public.register.interval_count)
     parts = [
-        floats_of(part, *shape)
+        decode_checked_doubles(part, *shape)
         for part in (report.demand_p, report.demand_q, report.target_p, report.target_q)
     ]
     if any(part is None for part in parts):

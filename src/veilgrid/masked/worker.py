@@ -8,7 +8,7 @@ from weakref import WeakValueDictionary
 import numpy as np
 
 from veilgrid.coordination.anderson import IntervalBalance
-from veilgrid.coordination.public.float_bytes import doubles_in, floats_of
+from veilgrid.coordination.public.float_bytes import decode_checked_doubles, decode_doubles
 from veilgrid.ledger.day.client import AGAIN, LedgerAgreement, LedgerClient, bus_of, send_all
 from veilgrid.ledger.day.operations import Solve
 from veilgrid.ledger.day.view import TaskView
@@ -65,7 +65,7 @@ def _read(data: ProblemData) -> MaskedProblem | None:
     sizes = (width * width, rows * width, rows)
     if rows < 0 or width < 1 or len(data.octets) != 8 * sum(sizes):
         return None
-    flat = doubles_in(data.octets)
+    flat = decode_doubles(data.octets)
     if not np.isfinite(flat).all():
         return None
     quadratic, matrix, bound = np.split(flat, np.cumsum(sizes)[:-1])
@@ -141,7 +141,7 @@ class ProblemCache:
         base = self._base(tasked) if tasked else None
         if tasked is None or base is None:
             return None
-        linear = floats_of(tasked.linear, len(base.linear))
+        linear = decode_checked_doubles(tasked.linear, len(base.linear))
         return None if linear is None else with_linear(base, linear)
 
     def _base(self, tasked: Tasked) -> MaskedProblem | None:

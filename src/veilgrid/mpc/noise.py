@@ -68,7 +68,7 @@ def discrete_gaussian(mpc: Mpc, count: int, sigma: float) -> Steps[Shares]:
     return (passed + lowest).claim(-lowest)
 
 
-def coarsened(mpc: Mpc, x: Shares, factor: int, shift: int) -> Steps[Shares]:
+def coarsen(mpc: Mpc, x: Shares, factor: int, shift: int) -> Steps[Shares]:
     """Return ``x * factor`` divided by ``2**shift`` and rounded down.
 
     Two values that differ by at most ``d`` then differ by at most ``factor * d / 2**shift``,

@@ -15,7 +15,7 @@ import numpy as np
 from scipy import sparse
 
 from veilgrid.coordination.outcome import RunStatus
-from veilgrid.grid.constraints import assembled
+from veilgrid.grid.constraints import assemble_blocks
 from veilgrid.grid.day import Day
 from veilgrid.grid.horizon import Horizon
 from veilgrid.grid.network import Floats
@@ -264,7 +264,7 @@ def _relax_site(day: Day, site: Site) -> _RelaxedSite:
         ),
         lower=np.append(lower, np.zeros(added)),
         upper=np.concatenate([site.upper, [demand.limit for demand in demands], site.load_p]),
-        matrix=assembled(parts, (height, width + added)).tocsc(),
+        matrix=assemble_blocks(parts, (height, width + added)).tocsc(),
         inject_p=sparse.csr_matrix(sparse.hstack([site.inject_p, nothing, unserved])),
         inject_q=sparse.csr_matrix(sparse.hstack([site.inject_q, nothing, reactive])),
         uncontrolled=np.append(site.uncontrolled, np.zeros(added)),

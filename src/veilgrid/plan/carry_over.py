@@ -9,8 +9,8 @@ from veilgrid.errors import Finding
 from veilgrid.grid.devices import Device
 from veilgrid.grid.site import Site
 from veilgrid.scenario.scenario import Scenario
-from veilgrid.tables.diagnostics import several
-from veilgrid.tables.units import shown_power
+from veilgrid.tables.diagnostics import format_names
+from veilgrid.tables.units import format_power
 
 if TYPE_CHECKING:
     import pandas as pd
@@ -90,7 +90,7 @@ class DayEnd:
     def continued_by(self, scenario: Scenario, *, is_energy_kept: bool = False) -> Scenario:
         """Return the next day, starting from this state, with a warning on the carried values."""
         if not is_energy_kept:
-            scenario = begun_after(scenario, self.stored, self.name)
+            scenario = start_after_day(scenario, self.stored, self.name)
         higher = {
             str(contract.bus): self.peaks[contract.bus]
             for contract in scenario.contracts
@@ -106,7 +106,7 @@ class DayEnd:
                 )
                 for contract in contracts
             )
-            peaks = several(f"{bus} {shown_power(peak)}" for bus, peak in higher.items())
+            peaks = format_names(f"{bus} {format_power(peak)}" for bus, peak in higher.items())
             problem = f"is carried over from {self.name} and not charged again: {peaks}"
         remarks = (*scenario.remarks, Finding("peak reached", problem))
         return replace(scenario, contracts=contracts, remarks=remarks)
@@ -116,7 +116,7 @@ def _month(scenario: Scenario) -> str:
     return f"{scenario.horizon.local_time(0):%Y-%m}"
 
 
-def begun_after(scenario: Scenario, stored: Mapping[str, float], before: str) -> Scenario:
+def start_after_day(scenario: Scenario, stored: Mapping[str, float], before: str) -> Scenario:
     """Return a day that starts with the final energy of the day ``before``, with a warning."""
     if not stored and any(hasattr(device, _INITIAL) for device in scenario.devices):
         problem = f"is that of the files: {before} ended without a plan"

@@ -17,11 +17,16 @@ import numpy as np
 from veilgrid.coordination.baselines import (
     Central,
     central,
+    fix_standalone_decisions,
     stack,
     unstack,
-    with_own_choices,
 )
-from veilgrid.coordination.integer_choices import bounded_day, chooses, is_broken, tidied
+from veilgrid.coordination.integer_choices import (
+    cancel_simultaneous_flow,
+    fix_day_decisions,
+    has_integer_decisions,
+    violates_decisions,
+)
 from veilgrid.coordination.optimality_gap import NEGLIGIBLE, PRIMAL_MAX, SMALL, certify, turnover
 from veilgrid.coordination.outcome import Coordination, RunStatus
 from veilgrid.grid.day import Day
@@ -107,7 +112,7 @@ def coordinated(
     if choosing is Choosing.ALONE:
         outcome = run(day, start)
     elif choosing is Choosing.BIDDING:
-        outcome = run(as_bid(day), start)
+        outcome = run(with_bidding_decisions(day), start)
     elif choosing is Choosing.BEFORE:
         outcome = run(_fix_central_decisions(day, limits, alone), start)
     else:
@@ -115,23 +120,23 @@ def coordinated(
         joint = _alternate_runs_and_decisions(run, day, limits, start, is_central=is_central)
         outcome = _prefer_cheaper_standalone(day, limits, joint, alone)
     pairs = zip(day.sites, outcome.setpoints, strict=False)
-    return replace(outcome, setpoints=[tidied(site, x) for site, x in pairs])
+    return replace(outcome, setpoints=[cancel_simultaneous_flow(site, x) for site, x in pairs])
 
 
-def as_bid(day: Day) -> Day:
+def with_bidding_decisions(day: Day) -> Day:
     """Return the day after each site has made its integer decisions independently."""
-    return replace(day, sites=tuple(with_own_choices(day, site) for site in day.sites))
+    return replace(day, sites=tuple(fix_standalone_decisions(day, site) for site in day.sites))
 
 
 def _fix_central_decisions(day: Day, limits: Limits, alone: Sequence[Floats]) -> Day:
     """Return the day with the integer decisions of a central plan fixed as bounds."""
-    if not any(chooses(site) for site in day.sites):
+    if not any(has_integer_decisions(site) for site in day.sites):
         return day
     outcome = _alternate_runs_and_decisions(
         lambda bounded, _: central(bounded, limits), day, limits, None, is_central=True
     )
     outcome = _prefer_cheaper_standalone(day, limits, outcome, alone)
-    return bounded_day(day, outcome.setpoints, outcome.price_p) if outcome.setpoints else day
+    return fix_day_decisions(day, outcome.setpoints, outcome.price_p) if outcome.setpoints else day
 
 
 def _prefer_cheaper_standalone(
@@ -165,7 +170,7 @@ def _alternate_runs_and_decisions(
             result = replace(result, status=RunStatus.CONVERGED)
         if certificate.is_accepted and certificate.gap <= GAIN_MIN:
             break
-        outcome = run(bounded_day(day, result.setpoints, result.price_p), outcome.warm)
+        outcome = run(fix_day_decisions(day, result.setpoints, result.price_p), outcome.warm)
         if not _is_usable(outcome):
             break
         other = _decide_all(day, limits, outcome.setpoints, is_central=is_central)
@@ -218,7 +223,7 @@ def _decide_all(
 
 def _has_open_decisions(site: Site, x: Floats, kinds: Sequence[str]) -> bool:
     is_deferrable = any(span.kind in kinds for span in site.spans)
-    return is_deferrable or bool(site.least.any()) or is_broken(site, x)
+    return is_deferrable or bool(site.least.any()) or violates_decisions(site, x)
 
 
 def _decide_group(

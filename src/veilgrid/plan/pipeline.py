@@ -4,7 +4,7 @@ from dataclasses import replace
 from functools import partial
 from typing import TYPE_CHECKING, Any, cast
 
-from veilgrid.coordination.baselines import alone, site_findings
+from veilgrid.coordination.baselines import alone, diagnose_infeasible_sites
 from veilgrid.coordination.optimality_gap import certify, certify_alone
 from veilgrid.coordination.outcome import Coordination, ProgressSink, RunStatus
 from veilgrid.errors import InputError, invariant
@@ -12,10 +12,10 @@ from veilgrid.grid.day import Day
 from veilgrid.grid.lindistflow import Limits
 from veilgrid.grid.loss_margins import with_whole_ratings
 from veilgrid.plan.day_plan import DayPlan
-from veilgrid.plan.integer_choices import Choosing, as_bid
-from veilgrid.plan.replanning import Attempt, plan_until_sound
+from veilgrid.plan.integer_choices import Choosing, with_bidding_decisions
+from veilgrid.plan.replanning import Attempt, plan_until_ac_feasible
 from veilgrid.plan.schemes import Scheme, Solver, scheme_named
-from veilgrid.plan.settlement import Rule, settle, settle_alone, settle_told
+from veilgrid.plan.settlement import Rule, settle, settle_alone, settle_with_payments
 from veilgrid.plan.standalone import alone_in_network
 from veilgrid.scenario.scenario import Scenario
 from veilgrid.sealed.size_limits import check_size
@@ -24,7 +24,7 @@ from veilgrid.secret import Randomness
 if TYPE_CHECKING:
     from veilgrid.ledger.day.in_memory import InMemoryLedger
     from veilgrid.masked.in_memory import MaskedDay
-    from veilgrid.sealed.scheme import Incarnation
+    from veilgrid.sealed.scheme import RunState
 
 
 def plan_day(
@@ -34,7 +34,7 @@ def plan_day(
     progress: ProgressSink | None = None,
     randomness: Randomness | None = None,
     coordination: str | None = None,
-    life: "Incarnation | None" = None,
+    life: "RunState | None" = None,
     settlement: Rule = "make-whole",
     drive: Solver | None = None,
     *,
@@ -62,7 +62,7 @@ def plan_day(
         One of :data:`veilgrid.plan.settlement.RULES`.
     drive
         Replaces the scheme's solver, to run its participants outside this process; for sealed days
-        :class:`veilgrid.deploy.local.sealed.ByProcesses`.
+        :class:`veilgrid.deploy.local.sealed.ProcessSolver`.
     is_alone_in_network
         Whether the stand-alone baseline has to keep the network's limits, where that is feasible.
         It is computed here, from all data; each site of a sealed day receives its own part and
@@ -96,7 +96,7 @@ def plan_day(
         is_alone_in_network=is_alone_in_network and (in_network is not None or not chosen.is_joint),
     )
     solve = partial(drive or chosen, **_solver_options(chosen, randomness, life, in_network))
-    plan = plan_until_sound(
+    plan = plan_until_ac_feasible(
         chosen,
         lambda *problem: solve(*problem, progress),
         blank,
@@ -111,7 +111,7 @@ def _standalone(day: Day) -> Coordination:
     """Return each site's plan at the tariff; raise InputError if a site is infeasible."""
     outcome = alone(day)
     if outcome.status is RunStatus.INFEASIBLE:
-        raise InputError(site_findings(list(day.sites), day.network.base_mva))
+        raise InputError(diagnose_infeasible_sites(list(day.sites), day.network.base_mva))
     return outcome
 
 
@@ -119,14 +119,16 @@ def _standalone_in_network(scheme: Scheme, day: Day, limits: Limits) -> Coordina
     """Return the stand-alone baseline within the network's limits; ``None`` if there is none."""
     if not scheme.is_joint:
         return None
-    outcome = alone_in_network(as_bid(day) if scheme.choosing is Choosing.BIDDING else day, limits)
+    outcome = alone_in_network(
+        with_bidding_decisions(day) if scheme.choosing is Choosing.BIDDING else day, limits
+    )
     return outcome if outcome.status is RunStatus.CONVERGED else None
 
 
 def _solver_options(
     scheme: Scheme,
     randomness: Randomness | None,
-    life: "Incarnation | None",
+    life: "RunState | None",
     baseline: Coordination | None,
 ) -> dict[str, Any]:
     """Return the keyword arguments that a scheme's solver takes."""
@@ -153,7 +155,7 @@ def _certify_and_settle(scheme: Scheme, plan: DayPlan, rule: Rule) -> DayPlan:
     if outcome.payments is None or rule == "marginal":
         settlement = settle(day, *plans, *prices, float(target.rent.sum()), rule)
     else:
-        settlement = settle_told(day, *plans, *prices, outcome.payments, outcome.rent)
+        settlement = settle_with_payments(day, *plans, *prices, outcome.payments, outcome.rent)
     outcome = replace(outcome, price_p=target.price_p, price_q=target.price_q)
     return replace(plan, outcome=outcome, certificate=certificate, settlement=settlement)
 

@@ -14,7 +14,7 @@ from veilgrid.errors import Finding, InputError
 from veilgrid.grid.ac_power_flow import electrical_check
 from veilgrid.grid.day import Day
 from veilgrid.grid.lindistflow import Limits
-from veilgrid.grid.loss_margins import corrected, margin_pu, rating_share
+from veilgrid.grid.loss_margins import margin_pu, rating_share, tighten_limits
 from veilgrid.grid.network import Floats, Network
 from veilgrid.grid.phase_envelopes import (
     LinearLimit,
@@ -60,7 +60,9 @@ class Attempt(NamedTuple):
     phase_limits: frozenset[PhaseLimit] = frozenset()
 
 
-def plan_until_sound(scheme: Scheme, solve: Solver, blank: DayPlan, attempt: Attempt) -> DayPlan:
+def plan_until_ac_feasible(
+    scheme: Scheme, solve: Solver, blank: DayPlan, attempt: Attempt
+) -> DayPlan:
     """Return ``blank`` with the last plan, its AC check and the plans that were rejected before.
 
     ``solve`` takes day, limits and start. ``ac_check`` says whether the last plan passes.
@@ -119,7 +121,7 @@ def _tighten(
     setpoints, network = plan.outcome.setpoints, original.network
     narrower = None
     if not is_balanced_sound:
-        limits = corrected(network, plan.limits, *original.demands(setpoints))
+        limits = tighten_limits(network, plan.limits, *original.demands(setpoints))
         attempt = narrower = attempt._replace(limits=limits, start=plan.outcome.warm)
     exceeded = set() if phases is None else set(exceeded_limits(network, phases))
     if phases is None or not exceeded:

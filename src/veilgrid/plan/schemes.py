@@ -21,11 +21,11 @@ from veilgrid.grid.lindistflow import Limits
 from veilgrid.grid.network import Floats
 from veilgrid.plan.integer_choices import Choosing
 from veilgrid.secret import Randomness, SystemRandomness
-from veilgrid.tables.reader import meant
+from veilgrid.tables.reader import suggest_name
 
 if TYPE_CHECKING:
     from veilgrid.scenario.scenario import Scenario
-    from veilgrid.sealed.scheme import Incarnation
+    from veilgrid.sealed.scheme import RunState
 
 Solver = Callable[..., Coordination]
 """Coordinates the convex part of a day. Its arguments are day, limits, start and progress."""
@@ -119,7 +119,7 @@ def scheme_named(name: str, coordination: str | None = None) -> Scheme:
         There is no such scheme or variant.
     """
     if name not in SCHEMES:
-        advice = meant(name, SCHEMES) or f"one of {', '.join(SCHEMES)}"
+        advice = suggest_name(name, SCHEMES) or f"one of {', '.join(SCHEMES)}"
         raise InputError([Finding("scheme", f"is {name!r}, no scheme is called so", advice)])
     scheme = SCHEMES[name]
     if coordination is None:
@@ -270,7 +270,7 @@ def _sealed(
     start: object,
     progress: ProgressSink | None,
     randomness: Randomness | None = None,
-    incarnation: "Incarnation | None" = None,
+    incarnation: "RunState | None" = None,
     alone: Mapping[int, Floats] | None = None,
 ) -> Coordination:
     from veilgrid.sealed.scheme import plan_sealed

@@ -117,7 +117,7 @@ def settle(
     return _accounts(day, setpoints, setpoints_alone, paid, exchange, rent_expected, rule)
 
 
-def settle_told(
+def settle_with_payments(
     day: Day,
     setpoints: list[Floats],
     setpoints_alone: list[Floats],

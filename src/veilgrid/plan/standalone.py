@@ -10,7 +10,7 @@ import numpy as np
 
 from veilgrid.coordination.baselines import central
 from veilgrid.coordination.outcome import Coordination
-from veilgrid.grid.contract import Charges, charged
+from veilgrid.grid.contract import Charges, add_contract_charges
 from veilgrid.grid.day import Day
 from veilgrid.grid.lindistflow import Limits
 
@@ -25,7 +25,9 @@ def alone_in_network(day: Day, limits: Limits) -> Coordination:
     spread = Charges(
         import_price=np.zeros(day.interval_count), export_price=(day.buy - day.sell) / unit
     )
-    sites = [charged(site, spread, day.horizon, day.network.base_mva) for site in day.sites]
+    sites = [
+        add_contract_charges(site, spread, day.horizon, day.network.base_mva) for site in day.sites
+    ]
     outcome = central(replace(day, sites=tuple(sites), sell=day.buy), limits)
     setpoints = [
         x[: len(site.linear)] for site, x in zip(day.sites, outcome.setpoints, strict=False)

@@ -10,7 +10,7 @@ import numpy as np
 from veilgrid.analytics.aggregate.query import RoundPlan
 from veilgrid.report.page import _page
 from veilgrid.report.plots.style import Picture, axis, layout, plain, safe
-from veilgrid.report.round_text import figure_words
+from veilgrid.report.round_text import describe_value
 
 _LINES = 12
 
@@ -46,7 +46,7 @@ def write_page(
         title=f"{report['function']} of {len(values)} sources",
         report=report,
         facts=_facts(report),
-        formatted=lambda value: figure_words(report, value),
+        formatted=lambda value: describe_value(report, value),
     )
     folder.mkdir(parents=True, exist_ok=True)
     path = folder / "report.html"
@@ -66,7 +66,7 @@ def _facts(report: Mapping[str, Any]) -> list[tuple[str, str]]:
     ]
     if report.get("overloaded") is not None:
         state = "overloaded" if report["overloaded"] else "within its rating"
-        rating = figure_words(report, report["rating"])
+        rating = describe_value(report, report["rating"])
         facts.insert(0, ("rating", f"{rating}: {state} ({report['loading']:.1%})"))
     return facts
 

@@ -157,10 +157,10 @@ def obstacles(summary: Mapping[str, Any], horizon: Horizon) -> list[str]:
     """Explain why there is no plan and what helps, or list the plan's shortfalls and violations."""
     lines = [str(lack["text"]) for lack in summary.get("lacking") or []]
     lines += [str(finding) for finding in part(summary, "ac_check").get("findings") or []]
-    return [*why_infeasible(summary.get("infeasible") or [], horizon), *lines]
+    return [*explain_infeasibility(summary.get("infeasible") or [], horizon), *lines]
 
 
-def why_infeasible(entries: Sequence[Mapping[str, Any]], horizon: Horizon) -> list[str]:
+def explain_infeasibility(entries: Sequence[Mapping[str, Any]], horizon: Horizon) -> list[str]:
     """Explain the limits that cannot be met together, once per bus, followed by remedies.
 
     ``entries`` are those of ``infeasible`` in ``run --json``, worst first.

@@ -51,11 +51,11 @@ def render(summary: Mapping[str, Any], scenario: Scenario, tables: Tables) -> st
         The planned scenario and its result tables.
     """
     pictures = run_pictures(View.of(scenario.day(), tables, str(summary.get("scheme"))))
-    texts = run_words(summary, scenario, tables)
+    texts = run_texts(summary, scenario, tables)
     return _page("report.html.j2", pictures, title=texts["title"], view=texts)
 
 
-def run_words(summary: Mapping[str, Any], scenario: Scenario, tables: Tables) -> dict[str, Any]:
+def run_texts(summary: Mapping[str, Any], scenario: Scenario, tables: Tables) -> dict[str, Any]:
     """Return the texts and tables of a run that the report and the dashboard show."""
     scheme, currency, horizon = str(summary.get("scheme")), scenario.currency, scenario.horizon
     period = run_text.period(horizon)

@@ -28,7 +28,7 @@ def format_value(value: float, function: str, unit: str) -> str:
     return with_unit(f"{value:,.6g}", f"{unit}²" if unit and function == "variance" else unit)
 
 
-def figure_words(report: Mapping[str, Any], value: float) -> str:
+def describe_value(report: Mapping[str, Any], value: float) -> str:
     """Format a value with the function and unit of a ``veilgrid aggregate`` JSON object."""
     return format_value(value, report["function"], report.get("unit", ""))
 

@@ -15,9 +15,9 @@ from veilgrid.runtime._transport_workload import ANSWERER, MESSAGES, Payload, Tr
 from veilgrid.runtime.audit_log import fresh_signer
 from veilgrid.runtime.codec import Codec
 from veilgrid.runtime.journal import Journal
+from veilgrid.runtime.supervisor.deployment import run_processes
 from veilgrid.runtime.supervisor.in_process import run_in_process
 from veilgrid.runtime.supervisor.spec import ProcessResult, ProcessSpec
-from veilgrid.runtime.supervisor.supervisor import run_processes
 from veilgrid.signature import verify
 
 _MODULE = "veilgrid.runtime._transport_workload"

@@ -270,7 +270,7 @@ class NodeProcess:
             loop.add_signal_handler(signal.SIGHUP, self.rotate)
 
 
-def spare_collections() -> None:
+def freeze_garbage_collector() -> None:
     """Exempt existing objects from garbage collection, and collect less often.
 
     Modules and kernels are never freed, and reference counting frees what machines discard.

@@ -13,7 +13,7 @@ from veilgrid.scenario.files.devices import DEVICE_COLUMNS, FURTHER_DEVICE_COLUM
 from veilgrid.scenario.load import FILES
 from veilgrid.scenario.settings import toml_line
 from veilgrid.tables.cells import unescape_formula
-from veilgrid.tables.reader import meant
+from veilgrid.tables.reader import suggest_name
 
 NUMBERS = (
     *BRANCH_COLUMNS[2:],
@@ -64,7 +64,7 @@ def files_of_tables(tables: Mapping[str, pd.DataFrame]) -> dict[str, bytes]:
     for table_name, table in tables.items():
         if table_name not in known:
             findings.append(
-                Finding(f"table {table_name}", "is unknown", meant(str(table_name), known))
+                Finding(f"table {table_name}", "is unknown", suggest_name(str(table_name), known))
             )
         elif not isinstance(table, pd.DataFrame):
             findings.append(Finding(f"table {table_name}", "is not a pandas DataFrame"))

@@ -11,8 +11,8 @@ from typing import Final
 
 from veilgrid.scenario.settings import toml_line
 from veilgrid.tables.cells import Sheet
-from veilgrid.tables.diagnostics import Notes, meant
-from veilgrid.tables.encoding import folded
+from veilgrid.tables.diagnostics import Notes, suggest_name
+from veilgrid.tables.encoding import fold_name
 from veilgrid.tables.reader import csv_text, number
 from veilgrid.tables.units import stem_and_unit
 from veilgrid.tables.workbook import is_workbook, sheets_of
@@ -48,7 +48,7 @@ class File:
     unit: str = ""
 
 
-def concerns(name: str, known: Sequence[str]) -> bool:
+def refers_to_table(name: str, known: Sequence[str]) -> bool:
     """Return whether a file name is one of the ``known`` tables or a misspelling of one."""
     return _match_file_name(name, known) is not None or bool(_suggest_spelling(name, known))
 
@@ -64,13 +64,13 @@ def unused_files(files: Iterable[str], known: Sequence[str]) -> list[str]:
     tables = [
         name for name in files if may_be_input(name) and name.casefold().endswith(_TABLE_SUFFIXES)
     ]
-    return [name for name in tables if not concerns(name, known)]
+    return [name for name in tables if not refers_to_table(name, known)]
 
 
 def _suggest_spelling(name: str, known: Sequence[str]) -> str:
     is_table = _ENDINGS.search(name) and not name.casefold().endswith(".json")
     # The name cop.csv is so short that it resembles unrelated ones, such as log.csv and costs.csv.
-    return meant(name, [file for file in known if file != "cop.csv"]) if is_table else ""
+    return suggest_name(name, [file for file in known if file != "cop.csv"]) if is_table else ""
 
 
 def _match_file_name(name: str, known: Sequence[str]) -> tuple[str, str] | None:
@@ -87,14 +87,14 @@ def _match_title(title: str, known: Sequence[str]) -> tuple[str, str] | None:
     stem, unit = stem_and_unit(title)
     for file in known:
         standard_title = file.partition(".")[0]
-        if folded(standard_title) == folded(title) or folded(
+        if fold_name(standard_title) == fold_name(title) or fold_name(
             stem_and_unit(standard_title)[0]
-        ) == folded(stem):
+        ) == fold_name(stem):
             return file, "" if unit is None else re.split(r"[\s_]", title)[-1]
     return None
 
 
-def found_files(files: Mapping[str, bytes], known: Sequence[str], notes: Notes) -> dict[str, File]:
+def match_files(files: Mapping[str, bytes], known: Sequence[str], notes: Notes) -> dict[str, File]:
     """Return the files by their standard names in the format."""
     tables: dict[str, File] = {}
     for name in sorted(files, key=lambda name: name not in known):

@@ -6,7 +6,7 @@ from datetime import date, datetime
 from typing import Final
 
 from veilgrid.errors import Finding, InputError
-from veilgrid.scenario.discovery import concerns, found_files
+from veilgrid.scenario.discovery import match_files, refers_to_table
 from veilgrid.scenario.load import FILES
 from veilgrid.scenario.scenario import Scenario
 from veilgrid.tables.reader import Notes
@@ -57,16 +57,16 @@ def tables_among(files: Mapping[str, bytes]) -> set[str]:
         A name is misspelt, or two files are the same table.
     """
     notes = Notes()
-    tables = found_files(_scenario_files(files), FILES, notes)
+    tables = match_files(_scenario_files(files), FILES, notes)
     if notes.findings:
         raise InputError(notes.findings)
     return set(tables)
 
 
 def _scenario_files(files: Mapping[str, bytes]) -> dict[str, bytes]:
-    return {name: data for name, data in files.items() if concerns(name, FILES)}
+    return {name: data for name, data in files.items() if refers_to_table(name, FILES)}
 
 
 def are_readings(name: str) -> bool:
     """Return whether a file name denotes a table of meter readings."""
-    return concerns(name, (READINGS,))
+    return refers_to_table(name, (READINGS,))

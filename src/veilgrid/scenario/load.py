@@ -6,7 +6,7 @@ from dataclasses import replace
 from typing import Any
 
 from veilgrid.scenario import members
-from veilgrid.scenario.discovery import File, concerns, found_files, unused_files
+from veilgrid.scenario.discovery import File, match_files, refers_to_table, unused_files
 from veilgrid.scenario.downloads.sources import Source, read_sources, section_header
 from veilgrid.scenario.files.branches import read_branches
 from veilgrid.scenario.files.buses import build_network, read_buses
@@ -23,7 +23,7 @@ from veilgrid.scenario.plausibility import check_plausible
 from veilgrid.scenario.settings import FILE as SETTINGS_FILE
 from veilgrid.scenario.settings import read_settings
 from veilgrid.scenario.time_axis import horizon_of
-from veilgrid.tables.reader import Notes, meant, several
+from veilgrid.tables.reader import Notes, format_names, suggest_name
 
 REQUIRED_FILES = {
     "scenario.toml": "names the horizon, the currency and the substation",
@@ -73,8 +73,10 @@ def _start_reading(files: Mapping[str, bytes], *, best_effort: bool) -> PartialS
     sources = read_sources(settings, [file for file in FILES if file not in _LISTS], notes)
     source_files = {source.file for entries in sources.values() for source in entries}
     others = {name: data for name, data in files.items() if name not in source_files}
-    unused = unused_files(others, FILES) if any(concerns(name, FILES) for name in others) else []
-    tables = found_files(
+    unused = (
+        unused_files(others, FILES) if any(refers_to_table(name, FILES) for name in others) else []
+    )
+    tables = match_files(
         {name: others[name] for name in others if name not in unused}, FILES, notes
     )
     if SETTINGS_FILE in tables and SETTINGS_FILE not in files:
@@ -108,7 +110,7 @@ def _add_sources(
     reading.sources[table] = sources
     for source in sources:
         if source.file in files:
-            standard_match = found_files({source.file: b""}, (table,), Notes()).get(table)
+            standard_match = match_files({source.file: b""}, (table,), Notes()).get(table)
             file = File(
                 source.file, files[source.file], standard_match.unit if standard_match else ""
             )
@@ -117,7 +119,7 @@ def _add_sources(
         elif source.file:
             where = f"{SETTINGS_FILE} section {section_header(table).strip('[]')}, key file"
             problem = f"is {source.file!r}, which is not in the scenario folder"
-            reading.notes.fault(where, problem, meant(source.file, files))
+            reading.notes.fault(where, problem, suggest_name(source.file, files))
         elif standard is None and table not in REQUIRED_FILES:
             problem = f"is missing, though {SETTINGS_FILE} has a section {section_header(table)}"
             reading.notes.fault(table, problem, 'name its file there with file = "..."')
@@ -198,5 +200,5 @@ def _warn_of_unit_override(reading: PartialScenario) -> None:
     unit = reading.settings.get("power_unit", "MW")
     names = [file.name for file in reading.files.values() if file.unit.lower() in ("mw", "mvar")]
     if unit != "MW" and names:
-        problem = f"is {unit}: so are {several(names)} read, whatever their names end with"
+        problem = f"is {unit}: so are {format_names(names)} read, whatever their names end with"
         reading.notes.remark(f"{SETTINGS_FILE} key power_unit", problem)

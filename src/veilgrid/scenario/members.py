@@ -12,7 +12,7 @@ from typing import Final
 from veilgrid.grid.network import Branch, Bus, BusId
 from veilgrid.scenario.partial import PartialScenario
 from veilgrid.scenario.settings import FILE as SETTINGS_FILE
-from veilgrid.tables.diagnostics import meant
+from veilgrid.tables.diagnostics import suggest_name
 
 NETWORK_FILES: Final = ("buses.csv", "branches.csv", "load_q_mvar.csv")
 """Files that a scenario without network data does not need."""
@@ -54,7 +54,7 @@ def _warn_of_misspelt_members(reading: PartialScenario, names: list[str]) -> Non
     others = [name for name in names if name not in mapped]
     for name in mapped:
         similar = [other for other in others if numbering(other) == numbering(name)]
-        if suggestion := meant(name, similar):
+        if suggestion := suggest_name(name, similar):
             where = f"{SETTINGS_FILE} section load, key columns"
             advice = f"{suggestion} Then correct the name and remove that member's other series"
             reading.notes.remark(where, f"adds {name} as a further member", advice)

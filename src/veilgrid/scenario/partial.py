@@ -15,7 +15,15 @@ from veilgrid.scenario.downloads.series import Column, PartTable, read_part
 from veilgrid.scenario.downloads.sources import TARIFF, Source, section_header
 from veilgrid.scenario.downloads.time_columns import ALIASES, ROW_COLUMNS
 from veilgrid.scenario.resample import RowAlignment, read_values
-from veilgrid.tables.reader import Finder, Notes, Row, Table, Wanted, read_sheet, read_table
+from veilgrid.tables.reader import (
+    HeaderMatcher,
+    Notes,
+    Row,
+    Table,
+    TableSchema,
+    read_sheet,
+    read_table,
+)
 from veilgrid.tables.units import unit_of
 
 _UNITS: Final = {"mw": "{}W", "mvar": "{}var", "mva": "{}VA", "mwh": "{}Wh", "mvarh": "{}varh"}
@@ -80,7 +88,7 @@ class PartialScenario:
         # Line data ignore power_unit.
         known = () if file == "branches.csv" else (*required, *optional)
         written = {column: self._configured_unit(column) for column in known}
-        schema = Wanted(
+        schema = TableSchema(
             required=required,
             optional=optional,
             written={column: unit for column, unit in written.items() if unit},
@@ -107,7 +115,7 @@ class PartialScenario:
             if source.columns:
                 names += source.columns
                 continue
-            finder = Finder(Wanted(required=(), optional=ROW_COLUMNS, also=ALIASES))
+            finder = HeaderMatcher(TableSchema(required=(), optional=ROW_COLUMNS, also=ALIASES))
             sheet = read_sheet(data_file.name, data_file.data, finder, notes, allows_json=True)
             if sheet is not None:
                 listed = layout.member_names(
@@ -157,7 +165,7 @@ class PartialScenario:
         """
         if file not in self.files:
             return None
-        schema = Wanted(
+        schema = TableSchema(
             required=required,
             optional=[*optional, *(column for column in ROW_COLUMNS if column not in names)],
             names=names,
@@ -185,7 +193,7 @@ class PartialScenario:
                 yield source, data_file
 
     def _read_source(
-        self, file: str, source: Source, data_file: File, schema: Wanted, needed: Sequence[str]
+        self, file: str, source: Source, data_file: File, schema: TableSchema, needed: Sequence[str]
     ) -> list[PartTable]:
         """Read one file of a table; the result is empty if it is not usable."""
         prices = (*schema.required, *schema.optional)
@@ -196,7 +204,7 @@ class PartialScenario:
         }
         written["*"] = source.unit or self._series_unit(data_file, schema.unit)
         schema = replace(schema, written={column: unit for column, unit in written.items() if unit})
-        finder = Finder(schema)
+        finder = HeaderMatcher(schema)
         sheet = read_sheet(data_file.name, data_file.data, finder, self.notes, allows_json=True)
         if sheet is None:
             return []

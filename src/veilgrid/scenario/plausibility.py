@@ -12,8 +12,8 @@ from veilgrid.grid.horizon import Horizon
 from veilgrid.grid.lindistflow import flows
 from veilgrid.grid.network import Branch, Floats, Integers, Network
 from veilgrid.scenario.partial import PartialScenario
-from veilgrid.tables.reader import Notes, Row, likewise, several
-from veilgrid.tables.units import shown_power
+from veilgrid.tables.reader import Notes, Row, format_more_rows, format_names
+from veilgrid.tables.units import format_power
 
 POWER_PER_KV = 8.0
 """The largest plausible site power in MW per kV of nominal voltage, about 4.6 kA."""
@@ -95,8 +95,9 @@ def _check_low_voltage_sizes(parts: dict[str, Any], reading: PartialScenario) ->
     if large:
         load = low[large[0]]
         problem = (
-            f"is {shown_power(load.max())}, with a mean of {shown_power(load.mean())}: implausibly "
-            f"large for a home on a low-voltage network; this concerns {several(large)}"
+            f"is {format_power(load.max())}, with a mean of {format_power(load.mean())}: "
+            "implausibly large for a home on a low-voltage network; "
+            f"this concerns {format_names(large)}"
         )
         notes.remark(reading.at("load_p_mw.csv", int(load.argmax()), large[0]), problem, advice)
     lines = {row.cells["device"]: row.line for row, _ in reading.devices}
@@ -107,7 +108,7 @@ def _check_low_voltage_sizes(parts: dict[str, Any], reading: PartialScenario) ->
     for device in (device for device in parts["devices"] if device.bus in low):
         sizes = {name: float(np.max(getattr(device, name, 0.0))) for name in limits}
         for name in [name for name in limits if limits[name] < sizes[name] < np.inf][:1]:
-            size = shown_power(sizes[name]) + "h" * name.endswith("mwh")
+            size = format_power(sizes[name]) + "h" * name.endswith("mwh")
             problem = f"has a {name} of {size}: implausibly large for a low-voltage network"
             notes.remark(f"devices.csv row {lines[device.name]}", problem, advice)
 
@@ -216,11 +217,11 @@ def _check_duration(battery: Battery, where: str, notes: Notes) -> None:
     power = max(battery.charge_max_mw, battery.discharge_max_mw)
     energy = battery.energy_max_mwh
     if power > 0.0 and energy / power > HOURS_MAX:
-        problem = f"is {energy:g} MWh, {energy / power:.4g} hours at {shown_power(power)}"
+        problem = f"is {energy:g} MWh, {energy / power:.4g} hours at {format_power(power)}"
         notes.remark(f"{where} energy_max_mwh", problem, "in MWh, not kWh?")
     elif energy > 0.0 and power / energy > HOURS_MAX:
         seconds = 3600.0 * energy / power
-        problem = f"is {shown_power(power)}, which empties the battery in {seconds:.2g} s"
+        problem = f"is {format_power(power)}, which empties the battery in {seconds:.2g} s"
         notes.remark(f"{where} charge_max_mw", problem, "in MW, not kW?")
 
 
@@ -241,7 +242,7 @@ def _check_forecast(device: Any, limit: float, reading: PartialScenario) -> None
         problem = f"is {peak:g} MW, more than any site has at this voltage, {limit:g} MW"
         reading.notes.fault(location, problem, _unit_advice("available_mw.csv", reading))
     elif peak > 1.01 * high:
-        problem = f"peaks at {shown_power(peak)}, above p_max_mw, {shown_power(high)}"
+        problem = f"peaks at {format_power(peak)}, above p_max_mw, {format_power(high)}"
         reading.notes.remark(location, problem, "the forecast counts, p_max_mw does not cut it")
 
 
@@ -263,11 +264,11 @@ def _check_loads(file: str, values: Floats, network: Network, reading: PartialSc
             problem = f"is {load[above[0]]:g} MW, more than any site has at this voltage, {limit:g}"
             location = reading.at(file, int(above[0]), str(bus.name))
             reading.notes.fault(
-                location, problem + likewise(len(above) - 1), _unit_advice(file, reading)
+                location, problem + format_more_rows(len(above) - 1), _unit_advice(file, reading)
             )
         elif median_load and 0 < len(high) <= 0.1 * len(load):
             problem = (
-                f"is {shown_power(load[high[0]])}, the bus has {shown_power(median_load)} usually"
+                f"is {format_power(load[high[0]])}, the bus has {format_power(median_load)} usually"
             )
             location = reading.at(file, int(high[0]), str(bus.name))
             reading.notes.remark(location, problem, "right, or a slip of the decimal point?")
@@ -309,7 +310,7 @@ def _check_prices(parts: dict[str, Any], reading: PartialScenario) -> None:
                 advice = (
                     f'if prices are per MWh, say price_unit = "{currency}/MWh" in scenario.toml'
                 )
-            notes.remark(location, problem + likewise(len(above) - 1), advice)
+            notes.remark(location, problem + format_more_rows(len(above) - 1), advice)
     highest = float(np.abs(parts["buy"]).max())
     if currency.upper() in HARD_CURRENCIES and 0.0 < highest < 2.0:
         problem = f"no price exceeds {highest:g} {currency}/MWh"
@@ -335,7 +336,7 @@ def _check_voltages(parts: dict[str, Any], reading: PartialScenario) -> None:
     culprit = int(np.abs(shared * active[:, interval]).argmax())
     names = [str(bus.name) for bus in network.buses]
     voltage = float(np.sqrt(max(squared[bus, interval], 0.0)))
-    load = shown_power(float(parts["load_p_mw"][culprit, interval]))
+    load = format_power(float(parts["load_p_mw"][culprit, interval]))
     unit = _unit_advice("load_p_mw.csv", reading)
     reading.notes.fault(
         reading.at("load_p_mw.csv", int(interval), names[culprit]),

@@ -15,7 +15,7 @@ from numpy.typing import NDArray
 from veilgrid.errors import Finding, ScenarioError
 from veilgrid.grid.horizon import Horizon
 from veilgrid.grid.network import Floats
-from veilgrid.scenario.discovery import File, found_files
+from veilgrid.scenario.discovery import File, match_files
 from veilgrid.scenario.downloads.series import Column, PartTable
 from veilgrid.scenario.downloads.sources import TARIFF, Source
 from veilgrid.scenario.load import _read_tables, _start_reading
@@ -24,8 +24,8 @@ from veilgrid.scenario.plausibility import OVERSIZE
 from veilgrid.scenario.resample import ROW_COLUMNS
 from veilgrid.scenario.scenario import Scenario
 from veilgrid.scenario.timestamps import parse_times, repeat_daily
-from veilgrid.tables.reader import Notes, Table, Wanted, told_once
-from veilgrid.tables.units import shown_power
+from veilgrid.tables.reader import Notes, Table, TableSchema, merge_repeated_findings
+from veilgrid.tables.units import format_power
 
 MEASURED_FILES: Final = {
     "load_p_mw.csv": "MW",
@@ -97,7 +97,7 @@ class _GapReader(PartialScenario):
     series_files: dict[tuple[str, str], str] = field(default_factory=dict)
 
     def _read_source(
-        self, file: str, source: Source, data_file: File, schema: Wanted, needed: Sequence[str]
+        self, file: str, source: Source, data_file: File, schema: TableSchema, needed: Sequence[str]
     ) -> list[PartTable]:
         error_count = len(self.notes.findings)
         parts = super()._read_source(file, source, data_file, schema, needed)
@@ -164,9 +164,9 @@ def read_recording(files: Mapping[str, bytes], days_ahead: int = 0) -> Recording
         reader.horizon = _whole_horizon(reader.horizon, probe.extents, days_ahead, is_counted)
     parts = _read_tables(reader)
     if parts is None:
-        raise ScenarioError(told_once(reader.notes.findings))
+        raise ScenarioError(merge_repeated_findings(reader.notes.findings))
     remarks = [remark for remark in reader.notes.remarks if not _SUPERSEDED.search(remark.problem)]
-    scenario = Scenario(**parts, remarks=tuple(told_once(remarks)))
+    scenario = Scenario(**parts, remarks=tuple(merge_repeated_findings(remarks)))
     return Recording(scenario=scenario, gaps=reader.gaps, files=reader.series_files)
 
 
@@ -186,7 +186,7 @@ def read_forecast_tables(
     ScenarioError
         If there is no such table, or a table breaks a rule.
     """
-    reader = _GapReader(found_files(files, tuple(MEASURED_FILES), notes), notes)
+    reader = _GapReader(match_files(files, tuple(MEASURED_FILES), notes), notes)
     reader.horizon = scenario.horizon
     if not reader.files:
         advice = "name the tables like the measured ones, such as available_kw.csv"
@@ -217,7 +217,7 @@ def read_forecast_tables(
                 advice = "check the unit in the name of the file or column; the value is used"
                 notes.remark(reader.at(file, peak, name), problem, advice)
     if notes.findings:
-        raise ScenarioError(told_once(notes.findings))
+        raise ScenarioError(merge_repeated_findings(notes.findings))
     notes.remarks[:] = [note for note in notes.remarks if not _SUPERSEDED.search(note.problem)]
     return series
 
@@ -228,11 +228,11 @@ def _excess(scenario: Scenario, key: tuple[str, str], peak_mw: float, readings: 
     rating = getattr(plants[0], "p_max_mw", math.inf) if plants else math.inf
     highest = float(np.abs(np.nan_to_num(readings)).max())
     if 0.0 < rating < math.inf:
-        is_excessive, reference = peak_mw > OVERSIZE * rating, f"rating of {shown_power(rating)}"
+        is_excessive, reference = peak_mw > OVERSIZE * rating, f"rating of {format_power(rating)}"
     else:
         is_excessive = peak_mw > _FORECAST_EXCESS * highest > 0.0
-        reference = f"highest reading of {shown_power(highest)}"
-    return f"is {shown_power(peak_mw)}, far above the {reference}" if is_excessive else ""
+        reference = f"highest reading of {format_power(highest)}"
+    return f"is {format_power(peak_mw)}, far above the {reference}" if is_excessive else ""
 
 
 def _fields(reading: PartialScenario) -> dict[str, Any]:

@@ -21,7 +21,7 @@ from veilgrid.grid.network import Floats, Integers
 from veilgrid.scenario.downloads.time_columns import ROW_COLUMNS
 from veilgrid.scenario.downloads.uneven import durations, overlaps
 from veilgrid.scenario.timestamps import TimestampError, parse_times, repeat_daily
-from veilgrid.tables.reader import Notes, Table, likewise, number, several
+from veilgrid.tables.reader import Notes, Table, format_more_rows, format_names, number
 
 __all__ = ["ROW_COLUMNS", "RowAlignment", "Timing", "align_rows", "read_values"]
 
@@ -293,14 +293,17 @@ def _place(
     if alignment is None and (suspects or not len(rows.times)):
         for error in suspects[:1] or errors[:1]:
             location = table.at(table.rows[error.positions[0]].line, column)
-            notes.fault(location, error.problem + likewise(len(error.positions) - 1), error.advice)
+            notes.fault(
+                location, error.problem + format_more_rows(len(error.positions) - 1), error.advice
+            )
         return None
     notes.findings += attempt.findings
     notes.remarks += attempt.remarks
     for error in errors if alignment else ():
         location = table.at(table.rows[error.positions[0]].line, column)
         notes.remark(
-            location, f"{error.problem}, so the row is not read{likewise(len(error.positions) - 1)}"
+            location,
+            f"{error.problem}, so the row is not read{format_more_rows(len(error.positions) - 1)}",
         )
     return alignment
 
@@ -584,7 +587,7 @@ def _find_covering_rows(
         notes.fault(file, problem, "correct start and interval_minutes in scenario.toml")
         return None
     if not is_covered.all():
-        absent = several(map(format_interval, np.flatnonzero(~is_covered).tolist()))
+        absent = format_names(map(format_interval, np.flatnonzero(~is_covered).tolist()))
         problem = f"{is_covered.sum()} of {count} intervals are there, missing: {absent}"
         advice = "give every interval one row, or correct interval_count in scenario.toml"
         notes.fault(file, problem, gap_advice if gap_advice and is_covered[-1] else advice)
@@ -628,7 +631,7 @@ def read_values(
                 faults.setdefault(problem.rpartition(",")[2], []).append((row.line, problem))
         for group in faults.values():
             line, problem = group[0]
-            more = likewise(len(group) - 1, "of this column")
+            more = format_more_rows(len(group) - 1, "of this column")
             notes.fault(table.at(line, column), problem + more)
     if alignment is None or len(notes.findings) > error_count:
         return None

@@ -12,16 +12,16 @@ from typing import TYPE_CHECKING, Protocol
 import numpy as np
 
 from veilgrid.errors import Finding, ScenarioError
-from veilgrid.grid.contract import charged, charges_of, traded_sell
+from veilgrid.grid.contract import add_contract_charges, charges_of, traded_sell
 from veilgrid.grid.day import Day
 from veilgrid.grid.devices import Device
 from veilgrid.grid.site_rules import build_site
 from veilgrid.scenario import BUNDLED_DAY as BUNDLED_DAY
 from veilgrid.scenario._save import format_scenario
 from veilgrid.scenario.content import Content
-from veilgrid.scenario.discovery import concerns, may_be_input
+from veilgrid.scenario.discovery import may_be_input, refers_to_table
 from veilgrid.scenario.load import FILES, read_files
-from veilgrid.tables.reader import told_once
+from veilgrid.tables.reader import merge_repeated_findings
 
 if TYPE_CHECKING:
     import pandas as pd
@@ -98,7 +98,7 @@ class Scenario(Content):
             problem = f"cannot be read: {error.strerror or error}"
             raise ScenarioError([Finding("folder", problem)]) from error
         for name in names:
-            if not concerns(name, FILES) and not may_be_input(name):
+            if not refers_to_table(name, FILES) and not may_be_input(name):
                 continue
             file = folder.joinpath(name)
             try:
@@ -106,7 +106,7 @@ class Scenario(Content):
                     contents[name] = file.read_bytes()
             except OSError as error:
                 unreadable.append(Finding(name, f"cannot be read: {error.strerror or error}"))
-        if not any(concerns(name, FILES) for name in contents) and not unreadable:
+        if not any(refers_to_table(name, FILES) for name in contents) and not unreadable:
             problem = f"holds none of the files of a scenario: {', '.join(FILES)}"
             unreadable.append(Finding("folder", problem, "see docs/scenario-format.md"))
         if unreadable:
@@ -124,8 +124,8 @@ class Scenario(Content):
         """
         parts, notes = read_files(files, best_effort=best_effort)
         if parts is None:
-            raise ScenarioError(told_once(notes.findings))
-        return cls(**parts, remarks=tuple(told_once(notes.remarks)))
+            raise ScenarioError(merge_repeated_findings(notes.findings))
+        return cls(**parts, remarks=tuple(merge_repeated_findings(notes.remarks)))
 
     def files(self) -> dict[str, bytes]:
         """Return the contents of the scenario's files, by file name."""
@@ -189,7 +189,7 @@ class Scenario(Content):
             devices_and_contract = devices_at.get(bus.name, []), contracts.get(bus.name)
             loads = self.load_p_mw[index], self.load_q_mvar[index]
             site = build_site(network, index, *devices_and_contract, horizon, loads)
-            sites.append(charged(site, charges[index], horizon, base))
+            sites.append(add_contract_charges(site, charges[index], horizon, base))
         return Day(
             name=self.name,
             horizon=horizon,

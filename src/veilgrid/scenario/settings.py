@@ -8,7 +8,7 @@ import numpy as np
 
 from veilgrid.scenario._toml import parse_toml
 from veilgrid.scenario.content import Content
-from veilgrid.tables.reader import Notes, decode_text, meant, number, plain
+from veilgrid.tables.reader import Notes, decode_text, number, plain, suggest_name
 from veilgrid.tables.units import unit_of
 
 FILE = "scenario.toml"
@@ -68,7 +68,7 @@ def read_settings(data: bytes, notes: Notes) -> dict[str, Any]:
             sections[key] = entries
         elif key not in KEYS:
             known = f"known keys: {', '.join(KEYS)}"
-            notes.fault(f"{FILE} key {key}", "is unknown", meant(key, KEYS) or known)
+            notes.fault(f"{FILE} key {key}", "is unknown", suggest_name(key, KEYS) or known)
     settings: dict[str, Any] = {**DEFAULTS, SECTIONS: sections}
     for key in KEYS:
         location, rule = f"{FILE} key {key}", NUMBERS.get(key)

@@ -156,7 +156,7 @@ BUILDING: Final = Template(
     available_kw={"roof": _scale_profile(_SUN, 12)},
     heat_kw={},
 )
-BEGINNINGS: Final = {"street": STREET, "feeder": FEEDER, "building": BUILDING}
+TEMPLATES: Final = {"street": STREET, "feeder": FEEDER, "building": BUILDING}
 
 _SETTINGS: Final = """\
 # Settings of this scenario. Lines that begin with # are comments.

@@ -8,7 +8,7 @@ from zoneinfo import ZoneInfo, ZoneInfoNotFoundError, available_timezones
 from veilgrid.grid.horizon import Horizon
 from veilgrid.scenario.settings import FILE, TEXTS
 from veilgrid.scenario.timestamps import times_of
-from veilgrid.tables.diagnostics import Notes, meant
+from veilgrid.tables.diagnostics import Notes, suggest_name
 
 CHANGING_ZONES: Final = (
     *("Europe/Berlin", "Europe/London", "Europe/Helsinki"),
@@ -61,7 +61,7 @@ def _zone(settings: dict[str, Any], notes: Notes) -> ZoneInfo | None:
         if len(matches) == 1:
             notes.remark(location, f"is {name!r}, read as {matches[0]}")
             return ZoneInfo(matches[0])
-    advice = meant(name, known) or TEXTS["time_zone"]
+    advice = suggest_name(name, known) or TEXTS["time_zone"]
     if re.search(r"[+-]\d", name):
         advice = 'name a place, as "Europe/Berlin"; or write the offset behind start, and no zone'
     notes.fault(location, f"is {name!r}, no such zone is known", advice)

@@ -3,7 +3,7 @@
 from collections import deque
 
 from veilgrid.grid.network import Branch
-from veilgrid.tables.reader import Notes, several
+from veilgrid.tables.reader import Notes, format_names
 
 FILE = "branches.csv"
 
@@ -88,7 +88,7 @@ def _check_islands(
                     island.append(other)
         notes.fault(
             f"buses.csv row {buses[island[0]]}, column bus",
-            f"no path leads from substation {slack} to bus {several(island)}",
+            f"no path leads from substation {slack} to bus {format_names(island)}",
             f"add the missing branch to {FILE}",
         )
 

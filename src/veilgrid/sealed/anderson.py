@@ -17,7 +17,7 @@ from typing import Final
 
 import numpy as np
 
-from veilgrid.coordination.anderson import GROWTH_MAX, guarded
+from veilgrid.coordination.anderson import GROWTH_MAX, safeguard_step
 from veilgrid.coordination.deterministic_float import added, inverse, matmul
 from veilgrid.coordination.public.public_parameters import FACTOR_BITS, factors
 from veilgrid.grid.network import Floats
@@ -137,7 +137,7 @@ class MixingRule:
         # The move from the newest image to the mixed one weighs each hop by the sum of the weights
         # before it.
         distance = _norm(_gram_matrix(self._hops, self.window[1:]), np.add.accumulate(weights)[:-1])
-        damping, self._stretch = guarded(
+        damping, self._stretch = safeguard_step(
             distance, _norm(gram, weights), self._residual, self._stretch
         )
         stride = self._stretch if self.is_striding else 0.0

@@ -10,7 +10,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import msgspec
 
-from veilgrid.coordination.public.float_bytes import doubles_in
+from veilgrid.coordination.public.float_bytes import decode_doubles
 from veilgrid.coordination.public.serialise import unpack_public, unpack_site
 from veilgrid.machine import NodeId
 from veilgrid.sealed.iteration.program import Tolerances
@@ -158,7 +158,7 @@ def build_sites(
         arguments.agreed.agreement(),
         TaskSchedule.of(public),
         sites,
-        {bus: doubles_in(x) for bus, x in arguments.plans_alone.items()},
+        {bus: decode_doubles(x) for bus, x in arguments.plans_alone.items()},
         keys=keys,
         randomness=randomness,
         executor=ThreadPoolExecutor(2),

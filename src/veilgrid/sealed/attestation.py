@@ -30,7 +30,7 @@ BUFFERED_MAX: Final = 10_000
 """Messages buffered per sender until it is admitted and the day starts; more are dropped."""
 
 
-class Admitting:
+class AdmissionGate:
     """Wraps a party or site process so that it exchanges attestation evidence before starting.
 
     Parameters
@@ -141,7 +141,7 @@ class Admitting:
         return [*effects, *(e for event in early for e in self.machine.handle(event))]
 
 
-def asked_of(
+def attestation_peers(
     me: NodeId, parties: Mapping[NodeId, bytes], sites: Mapping[NodeId, bytes]
 ) -> dict[NodeId, bytes]:
     """Return the keys of the processes that attest to each other; sites skip other sites."""

@@ -15,7 +15,7 @@ from veilgrid.sealed.iteration.inputs import AGENT, BID, client_of
 from veilgrid.sealed.keys import Keys, SiteKeys
 from veilgrid.sealed.messages import Began, BidsCommitted, DayEnded, Record
 from veilgrid.sealed.party.attempts import ATTEMPTS_MAX
-from veilgrid.sealed.scheme import Incarnation
+from veilgrid.sealed.scheme import RunState
 from veilgrid.sealed.site.journal_records import SiteRecord
 from veilgrid.sealed.site.settlement_agent import AgentRecord
 from veilgrid.secret import Randomness, Secret
@@ -61,7 +61,7 @@ class DayBegun(msgspec.Struct, frozen=True, tag="Opened"):
         keys = Keys.drawn(party_count, site_count, randomness)
         return cls(
             digest,
-            Incarnation.name(randomness),
+            RunState.name(randomness),
             [bytes(box) for box in keys.boxes],
             [signer.seed.reveal_to(_JOURNAL) for signer in keys.signers],
             {bus: seed.reveal_to(_JOURNAL) for bus, seed in keys.site_seeds.items()},
@@ -83,12 +83,12 @@ class DayBegun(msgspec.Struct, frozen=True, tag="Opened"):
 
     def incarnation(
         self, records: Mapping[NodeId, Sequence[Any]], keep: Callable[[NodeId, Any], None]
-    ) -> Incarnation:
+    ) -> RunState:
         """Return the state with which the day resumes in a single process."""
-        return Incarnation(self.keys(), self.day, records, keep)
+        return RunState(self.keys(), self.day, records, keep)
 
 
-Machines = Record | SiteRecord | AgentRecord
+MachineRecords = Record | SiteRecord | AgentRecord
 """All record types that the state machines of a sealed day persist."""
 
 
@@ -96,7 +96,7 @@ class MachineRecord(msgspec.Struct, frozen=True, tag="Told"):
     """One state machine's record, in the shared journal that earlier versions wrote."""
 
     node: str
-    record: Machines
+    record: MachineRecords
 
 
 Kept = DayBegun | MachineRecord
@@ -108,7 +108,7 @@ def bid_count(record: BidsCommitted) -> int:
     return sum(submission.client != client_of(AGENT, BID) for submission in record.submissions)
 
 
-def bids_kept(begun: DayBegun, records: Mapping[NodeId, Sequence[Any]]) -> int:
+def committed_bid_count(begun: DayBegun, records: Mapping[NodeId, Sequence[Any]]) -> int:
     """Return the number of committed bids that all parties hold; 0 if the day cannot resume.
 
     The result is also 0 if the day has used up its attempts [sealed 4.6].

@@ -341,7 +341,7 @@ class TaskSchedule:
             self.site_gap_tasks[iteration] = self.task.number
         elif kind == STATE:
             self.state_tasks[iteration] = self.task.number
-            self.register = self.register.grained(self._hidden_price_bits)
+            self.register = self.register.with_grain(self._hidden_price_bits)
 
     @property
     def _hidden_price_bits(self) -> int:
@@ -411,7 +411,7 @@ class TaskSchedule:
         self.mixtures.clear()
         self.rebased.clear()
         self.balance = IntervalBalance(self.register.interval_count)
-        self.register = self.register.stiffened(None)
+        self.register = self.register.with_penalty_scaling(None)
         self._set_next_task(STATE, 1)
 
     def _on_state(self, result: dict[str, Any], iteration: int) -> None:
@@ -445,7 +445,7 @@ class TaskSchedule:
         flags = np.zeros((2, self.register.interval_count), bool)
         flags[0, stiffer], flags[1, softer] = True, True
         if self.balance.change(*flags):
-            self.register = self.register.stiffened(self.balance.stiffness)
+            self.register = self.register.with_penalty_scaling(self.balance.stiffness)
             self._watch.note_new_penalties()
             self.rule = MixingRule(self.settings.memory, self.settings.mixing_interval)
 

@@ -16,7 +16,7 @@ from veilgrid.coordination.outcome import (
     RefusedPlan,
     RunStatus,
 )
-from veilgrid.coordination.public.float_bytes import doubles_in
+from veilgrid.coordination.public.float_bytes import decode_doubles
 from veilgrid.coordination.public.public_day import SETTINGS, PublicDay, plans_alone
 from veilgrid.errors import RunAborted
 from veilgrid.grid.day import Day
@@ -41,7 +41,7 @@ from veilgrid.secret import Randomness, Secret
 
 
 @dataclass(frozen=True)
-class Incarnation:
+class RunState:
     """The keys and journals of one in-process run of a day, which may resume an earlier run.
 
     Attributes
@@ -83,7 +83,7 @@ def cast_of(
     party_count: int = 3,
     degree: int = 1,
     start: SplittingStates | None = None,
-    incarnation: Incarnation | None = None,
+    incarnation: RunState | None = None,
 ) -> DayMachines:
     """Create all parties, one group with all sites, and the settlement agent.
 
@@ -93,7 +93,7 @@ def cast_of(
         incarnation.keys if incarnation else Keys.drawn(party_count, len(public.shapes), randomness)
     )
     agreement = keys.agreement(
-        incarnation.day if incarnation else Incarnation.name(randomness), degree
+        incarnation.day if incarnation else RunState.name(randomness), degree
     )
     records = incarnation.records if incarnation else {}
     verify_keys = {
@@ -177,7 +177,7 @@ def plan_sealed(
     progress: ProgressSink | None = None,
     is_recorded: bool = False,
     start: object = None,
-    incarnation: Incarnation | None = None,
+    incarnation: RunState | None = None,
     alone: Mapping[int, Floats] | None = None,
 ) -> Coordination:
     """Plan a day under `sealed`, with all parties and sites as state machines in this process.
@@ -238,10 +238,12 @@ def plan_sealed(
     party = next(
         machine for machine in participants.machines.values() if isinstance(machine, TaskRunner)
     )
-    return on_ledger(day, coordination, party.bid_digests(), participants.group.salts(), randomness)
+    return record_on_ledger(
+        day, coordination, party.bid_digests(), participants.group.salts(), randomness
+    )
 
 
-def on_ledger(
+def record_on_ledger(
     day: Day,
     coordination: Coordination,
     digests: Mapping[int, bytes],
@@ -335,11 +337,11 @@ def coordination_of(
     price_p = np.zeros((len(day.sites), day.interval_count))
     price_q = np.zeros_like(price_p)
     for bus in site_outcome.price_p:
-        price_p[bus] = doubles_in(site_outcome.price_p[bus])
-        price_q[bus] = doubles_in(site_outcome.price_q[bus])
+        price_p[bus] = decode_doubles(site_outcome.price_p[bus])
+        price_q[bus] = decode_doubles(site_outcome.price_q[bus])
     setpoints = list(day.uncontrolled)
     for bus, x in site_outcome.setpoints.items():
-        setpoints[bus] = doubles_in(x)
+        setpoints[bus] = decode_doubles(x)
     status = RunStatus(public["status"])
     certificate = public["certificate"]
     opened = {**certificate, "excluded": public["excluded"]}

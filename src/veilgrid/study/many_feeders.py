@@ -14,7 +14,7 @@ from veilgrid.errors import Finding, InputError
 from veilgrid.plan.carry_over import DayEnd
 from veilgrid.plan.day_plan import DayPlan
 from veilgrid.plan.run_options import RunOptions
-from veilgrid.scenario.discovery import concerns, may_be_input
+from veilgrid.scenario.discovery import may_be_input, refers_to_table
 from veilgrid.scenario.folders import bundled_scenarios
 from veilgrid.scenario.load import FILES
 from veilgrid.scenario.scenario import Scenario
@@ -97,7 +97,7 @@ def _is_scenario(folder: Path) -> bool:
 
 
 def _is_scenario_file(file: Path) -> bool:
-    return concerns(file.name, FILES) or file.suffix.casefold() == ".xlsx"
+    return refers_to_table(file.name, FILES) or file.suffix.casefold() == ".xlsx"
 
 
 @dataclass(frozen=True, slots=True)

@@ -8,8 +8,8 @@ from functools import cached_property
 from typing import Final
 
 from veilgrid.tables.cells import HEAD_ROWS, Line
-from veilgrid.tables.diagnostics import Notes, meant, shown
-from veilgrid.tables.encoding import folded
+from veilgrid.tables.diagnostics import Notes, quote_text, suggest_name
+from veilgrid.tables.encoding import fold_name
 from veilgrid.tables.units import Unit, factor, stem_and_unit, unit_of
 
 _TEXTS: Final = re.compile(
@@ -40,7 +40,7 @@ IF_MISSING: Final = {
 
 
 @dataclass(frozen=True, kw_only=True)
-class Wanted:
+class TableSchema:
     """The schema of a table: the columns that the caller knows, and their units.
 
     Attributes
@@ -163,10 +163,10 @@ class Column:
 EXACT, FOLDED, OTHER_UNIT, NO_UNIT = range(4)
 
 
-class Finder:
+class HeaderMatcher:
     """A matcher that locates the columns of a schema among the cells of a header."""
 
-    def __init__(self, schema: Wanted) -> None:
+    def __init__(self, schema: TableSchema) -> None:
         self.wanted = schema
         self.names = {name: name for name in schema.known()}
         for column, others in schema.also.items():
@@ -174,28 +174,30 @@ class Finder:
         self.folded: dict[str, set[str]] = {}
         self.stems: dict[str, set[str]] = {}
         for name, column in self.names.items():
-            self.folded.setdefault(folded(name), set()).add(column)
+            self.folded.setdefault(fold_name(name), set()).add(column)
             if column not in schema.named and schema.unit_of(column) is not None:
                 stem, unit = stem_and_unit(name)
                 if unit is not None:
-                    self.stems.setdefault(folded(stem), set()).add(column)
+                    self.stems.setdefault(fold_name(stem), set()).add(column)
 
     def places(self, cell: str) -> list[HeaderMatch]:
         """Return the known columns that match a header cell best."""
         if cell in self.names:
             return [HeaderMatch(self.names[cell])]
         stem, unit = stem_and_unit(cell)
-        short = folded(stem)
+        short = fold_name(stem)
         if unit is not None:
             candidates = self.folded.get(short, set()) | self.stems.get(short, set())
             matches = [
-                HeaderMatch(column, unit, FOLDED if folded(cell) == folded(column) else OTHER_UNIT)
+                HeaderMatch(
+                    column, unit, FOLDED if fold_name(cell) == fold_name(column) else OTHER_UNIT
+                )
                 for column in candidates
                 if self._has_unit(column, unit, short)
             ]
             if matches:
                 return matches
-        short = folded(cell)
+        short = fold_name(cell)
         for spelling in (short, *_names_with_unit(cell)):
             if spelling in self.folded:
                 return [HeaderMatch(column, None, FOLDED) for column in self.folded[spelling]]
@@ -205,7 +207,7 @@ class Finder:
         """Return whether a column accepts a unit that does not contradict its own name."""
         target_unit, name_unit = self.wanted.unit_of(column), stem_and_unit(column)[1]
         if self.wanted.is_text(column) or (
-            stem == folded(column) and name_unit not in (None, unit)
+            stem == fold_name(column) and name_unit not in (None, unit)
         ):
             return False
         return target_unit is None or factor(unit, target_unit, self.wanted.hours) is not None
@@ -261,7 +263,7 @@ class Finder:
                 unitless[column] = header[at]
                 continue
             columns[at] = Column(at, column, unit, is_known=True)
-            if folded(stem_and_unit(header[at])[0]) not in folded(column):
+            if fold_name(stem_and_unit(header[at])[0]) not in fold_name(column):
                 notes.remark(f"{here}, column {header[at]}", f"is read as {column}")
         columns |= {
             at: Column(at, cell) for at, cell in enumerate(header) if cell and at not in columns
@@ -326,17 +328,19 @@ class Finder:
         unknown = [column.name for column in columns.values() if not column.is_known]
         missing = [name for name in self.wanted.required if name not in present]
         if len(missing) > 2 and not present and not unitless:
-            problem = f"has none of the columns {', '.join(missing)}: {shown(' '.join(unknown))}"
+            problem = (
+                f"has none of the columns {', '.join(missing)}: {quote_text(' '.join(unknown))}"
+            )
             notes.fault(here, problem, "is this the right file?")
             return False
         for name in missing:
-            advice = meant(name, unknown).replace("did you mean", "is it written as column")
+            advice = suggest_name(name, unknown).replace("did you mean", "is it written as column")
             advice = advice or IF_MISSING.get(name, "")
             if name in unitless:
                 advice = f"column {unitless[name]} says no unit: write {name}"
             for other in unknown:
                 stem, unit = stem_and_unit(other)
-                if unit and folded(stem) in (folded(name), folded(stem_and_unit(name)[0])):
+                if unit and fold_name(stem) in (fold_name(name), fold_name(stem_and_unit(name)[0])):
                     advice = f"column {other} is in a unit that {name} cannot have"
             notes.fault(f"{here}, column {name}", "is missing", advice)
         return not missing
@@ -350,7 +354,10 @@ def _names_with_unit(cell: str) -> list[str]:
     bracketed = re.fullmatch(r"(.*\S)\s*[\[(](.*/.*)[\])]", cell)
     if bracketed is None:
         return []
-    stem, unit = folded(bracketed[1]), folded(bracketed[2].replace("/", "per").replace("Ω", "ohm"))
+    stem, unit = (
+        fold_name(bracketed[1]),
+        fold_name(bracketed[2].replace("/", "per").replace("Ω", "ohm")),
+    )
     return [stem if stem.endswith(unit) else stem + unit]
 
 

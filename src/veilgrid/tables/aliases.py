@@ -4,8 +4,8 @@ import re
 from collections.abc import Iterable, Mapping
 from typing import Final
 
-from veilgrid.tables.diagnostics import Notes, several, shown
-from veilgrid.tables.encoding import folded
+from veilgrid.tables.diagnostics import Notes, format_names, quote_text
+from veilgrid.tables.encoding import fold_name
 from veilgrid.tables.reader import Table
 
 DEVICE_WORDS: Final = {
@@ -61,10 +61,12 @@ def normalise_spellings(
     }
     if replacements:
         table.rows[0].cells.respell(column, replacements)
-        summary = several(f"{shown(text)} as {name}" for text, name in sorted(replacements.items()))
+        summary = format_names(
+            f"{quote_text(text)} as {name}" for text, name in sorted(replacements.items())
+        )
         notes.remark(f"{table.file} column {column}", f"is read with {summary}")
 
 
 def _match_key(name: str) -> str:
     number = _NUMBER.fullmatch(name)
-    return number[1] if number else folded(name)
+    return number[1] if number else fold_name(name)

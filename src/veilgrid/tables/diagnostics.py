@@ -26,7 +26,7 @@ class Notes:
         self.remarks.append(Finding(where, problem, advice))
 
 
-def told_once(findings: Iterable[Finding]) -> list[Finding]:
+def merge_repeated_findings(findings: Iterable[Finding]) -> list[Finding]:
     """Merge errors that repeat within a column into one that lists the further rows.
 
     Errors are merged if they differ only in row and value. Small groups are listed individually,
@@ -44,32 +44,32 @@ def told_once(findings: Iterable[Finding]) -> list[Finding]:
         if len(group) < REPEATS_FROM or not rows:
             merged += group
             continue
-        problem = f"{first.problem}{likewise(len(others))}: {several(rows)}"
+        problem = f"{first.problem}{format_more_rows(len(others))}: {format_names(rows)}"
         merged.append(Finding(first.where, problem, first.advice))
     return merged
 
 
-def several(names: Iterable[object]) -> str:
+def format_names(names: Iterable[object]) -> str:
     """Join the first few names, and count the rest."""
     listed = [str(name) for name in names]
     more = len(listed) - NAMED_MAX
     return ", ".join(listed[:NAMED_MAX]) + (f" and {more} more" if more > 0 else "")
 
 
-def likewise(count: int, where: str = "") -> str:
+def format_more_rows(count: int, where: str = "") -> str:
     """Return a phrase that counts further rows with the same error; empty if there are none."""
     return f"; {count} more row{'s' * (count > 1)} {where} likewise".replace("  ", " ") * (
         count > 0
     )
 
 
-def meant(name: str, known: Iterable[str]) -> str:
+def suggest_name(name: str, known: Iterable[str]) -> str:
     """Suggest the known name that is closest to ``name``; empty if none is close."""
     lowered = {candidate.lower(): candidate for candidate in known}
     close = difflib.get_close_matches(name.lower(), list(lowered), n=1, cutoff=0.7)
     return f"did you mean {lowered[close[0]]}?" if close else ""
 
 
-def shown(text: str) -> str:
+def quote_text(text: str) -> str:
     """Quote a text for a message, shortened if it is long."""
     return repr(text if len(text) <= 40 else text[:37] + "...")

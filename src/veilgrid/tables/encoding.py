@@ -6,7 +6,7 @@ import unicodedata
 from functools import lru_cache
 from typing import Final
 
-from veilgrid.tables.diagnostics import Notes, shown
+from veilgrid.tables.diagnostics import Notes, quote_text
 
 SAVE_AS_TEXT: Final = 'save it as "CSV UTF-8"'
 _KINDS: Final = {
@@ -61,7 +61,7 @@ def decode_text(file: str, data: bytes, notes: Notes) -> str | None:
             notes.fault(f"{file} row {line}", western, SAVE_AS_TEXT)
             return None
         text, sample = western
-        problem = f"is read as Windows-1252 text, {shown(sample)} for example"
+        problem = f"is read as Windows-1252 text, {quote_text(sample)} for example"
         notes.remark(f"{file} row {line}", problem, f"if that is not the word, {SAVE_AS_TEXT}")
     if "\0" in text:
         notes.fault(file, "holds NUL characters: it is not UTF-8 text", SAVE_AS_TEXT)
@@ -107,7 +107,7 @@ def plain(text: str) -> str:
 
 
 @lru_cache(maxsize=1 << 12)  # Headers are examined once per separator and file.
-def folded(text: str) -> str:
+def fold_name(text: str) -> str:
     """Return a key for comparing spellings of a name: its letters and digits in lower case.
 
     Numbers stay apart: ``home 1-2`` is not ``home 12``.

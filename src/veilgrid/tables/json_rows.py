@@ -11,7 +11,7 @@ from typing import Any, Final
 
 from veilgrid.tables._sheet_xml import unambiguous
 from veilgrid.tables.cells import PlainCells, Sheet
-from veilgrid.tables.diagnostics import Notes, several
+from veilgrid.tables.diagnostics import Notes, format_names
 
 DEPTH_MAX: Final = 32
 SIZE_MAX: Final = 64 * 2**20
@@ -48,7 +48,7 @@ def sheet_of_json(file: str, text: str, notes: Notes) -> Sheet | None:
     main = max(preferred.values(), key=len)
     used = {path: records for path, records in preferred.items() if set(records[0]) == set(main[0])}
     if unused := [path for path in series if path not in used]:
-        notes.remark(file, f"has further lists that are not read: {several(unused)}")
+        notes.remark(file, f"has further lists that are not read: {format_names(unused)}")
     records = [
         record | ({"path": path} if len(used) > 1 else {})
         for path, series_records in used.items()

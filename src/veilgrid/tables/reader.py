@@ -18,7 +18,7 @@ from itertools import chain
 import numpy as np
 from numpy.typing import NDArray
 
-from veilgrid.tables._columns import Column, Finder, Wanted
+from veilgrid.tables._columns import Column, HeaderMatcher, TableSchema
 from veilgrid.tables._normalise import InvalidCell, Numbers, normalise_numbers
 from veilgrid.tables._numerals import numeral_of
 from veilgrid.tables.cells import (
@@ -34,13 +34,13 @@ from veilgrid.tables.cells import (
 from veilgrid.tables.diagnostics import (
     NAMED_MAX,
     Notes,
-    likewise,
-    meant,
-    several,
-    shown,
-    told_once,
+    format_more_rows,
+    format_names,
+    merge_repeated_findings,
+    quote_text,
+    suggest_name,
 )
-from veilgrid.tables.encoding import decode_text, folded, keyword, plain
+from veilgrid.tables.encoding import decode_text, fold_name, keyword, plain
 from veilgrid.tables.json_rows import is_json, sheet_of_json
 from veilgrid.tables.units import Unit, in_kilo, is_kilo, stem_and_unit
 from veilgrid.tables.workbook import is_workbook, sheets_of
@@ -48,26 +48,26 @@ from veilgrid.tables.workbook import is_workbook, sheets_of
 __all__ = [
     "NAMED_MAX",
     "TOTALS",
-    "Finder",
+    "HeaderMatcher",
     "Notes",
     "Row",
     "Table",
-    "Wanted",
-    "check_strangers",
+    "TableSchema",
+    "check_unknown_columns",
     "csv_text",
     "decode_text",
     "figure",
-    "likewise",
-    "meant",
+    "format_more_rows",
+    "format_names",
+    "merge_repeated_findings",
     "number",
     "plain",
     "quantity",
+    "quote_text",
     "read_sheet",
     "read_table",
-    "several",
-    "shown",
+    "suggest_name",
     "table_of",
-    "told_once",
 ]
 
 TOTALS = re.compile(
@@ -166,7 +166,7 @@ class Table:
 def read_table(
     file: str,
     data: bytes,
-    required: Sequence[str] | Wanted,
+    required: Sequence[str] | TableSchema,
     notes: Notes,
     optional: Sequence[str] = (),
     track: Callable[[Sequence[Line]], Iterable[Line]] = iter,
@@ -174,14 +174,14 @@ def read_table(
     """Read a table; ``None`` if not even the header is usable.
 
     ``required`` and ``optional`` name the columns. Alternatively, ``required`` is a complete
-    :class:`Wanted` schema. ``track`` wraps the iteration over the rows, for example to show
+    :class:`TableSchema` schema. ``track`` wraps the iteration over the rows, for example to show
     progress.
     """
-    if isinstance(required, Wanted):
+    if isinstance(required, TableSchema):
         schema = required
     else:
-        schema = Wanted(required=required, optional=optional)
-    finder = Finder(schema)
+        schema = TableSchema(required=required, optional=optional)
+    finder = HeaderMatcher(schema)
     sheet = read_sheet(file, data, finder, notes)
     return None if sheet is None else table_of(file, sheet, finder, notes, track=track)
 
@@ -189,7 +189,7 @@ def read_table(
 def table_of(
     file: str,
     sheet: Sheet,
-    finder: Finder,
+    finder: HeaderMatcher,
     notes: Notes,
     *,
     header_at: int | None = None,
@@ -246,7 +246,7 @@ def table_of(
 
 
 def read_sheet(
-    file: str, data: bytes, finder: Finder, notes: Notes, *, allows_json: bool = False
+    file: str, data: bytes, finder: HeaderMatcher, notes: Notes, *, allows_json: bool = False
 ) -> Sheet | None:
     """Return the cells of a file or, for a workbook, of the sheet that matches the schema."""
     content = decompress(file, data, notes)
@@ -299,9 +299,9 @@ def _without_comments(
         first = cells[0]
         if first.startswith("#") and has_comments and not SPREADSHEET_ERROR.fullmatch(first):
             if any(cells[1:]) and not re.match("#+ ", first):
-                notes.remark(f"{file} row {line}", f"is no data but a comment: {shown(first)}")
+                notes.remark(f"{file} row {line}", f"is no data but a comment: {quote_text(first)}")
         elif first.startswith("```") and not any(cells[1:]):
-            notes.remark(f"{file} row {line}", f"is no data: {shown(first)}")
+            notes.remark(f"{file} row {line}", f"is no data: {quote_text(first)}")
         elif first == header[0] and list(filter(None, cells)) == list(filter(None, header)):
             notes.remark(f"{file} row {line}", "is the header once more and no data")
         else:
@@ -333,7 +333,9 @@ def _well_formed(
             notes.fault(f"{file} row {line}", "is a row of totals", "leave it out")
         elif broken := [at for at in names if SPREADSHEET_ERROR.fullmatch(cells[at])]:
             where = f"{file} row {line}, column {titles[broken[0]]}"
-            notes.fault(where, f"is {shown(cells[broken[0]])}", "correct it in the spreadsheet")
+            notes.fault(
+                where, f"is {quote_text(cells[broken[0]])}", "correct it in the spreadsheet"
+            )
         else:
             yield line, cells
 
@@ -356,7 +358,9 @@ def _with_deferred_errors(
         yield line, padded
 
 
-def _numbers(columns: Sequence[Column], rows: Sequence[Line], schema: Wanted) -> dict[int, Numbers]:
+def _numbers(
+    columns: Sequence[Column], rows: Sequence[Line], schema: TableSchema
+) -> dict[int, Numbers]:
     """Return by position the columns that hold numbers."""
     return {
         column.position: Numbers(
@@ -372,16 +376,19 @@ def _numbers(columns: Sequence[Column], rows: Sequence[Line], schema: Wanted) ->
     }
 
 
-def check_strangers(table: Table, known: Sequence[str], notes: Notes) -> None:
+def check_unknown_columns(table: Table, known: Sequence[str], notes: Notes) -> None:
     """Report unknown columns: as an error if they seem to mean a known one, else as a warning."""
     absent = [column for column in known if column not in table.header]
     for name in table.header:
         if name in known:
             continue
-        location, suggestion = f"{table.file} row {table.head}, column {name}", meant(name, absent)
-        stem = folded(stem_and_unit(re.sub(r"\s*[\[(].*", "", name))[0])
-        same = [column for column in absent if folded(stem_and_unit(column)[0]) == stem]
-        if same and stem != folded(name):
+        location, suggestion = (
+            f"{table.file} row {table.head}, column {name}",
+            suggest_name(name, absent),
+        )
+        stem = fold_name(stem_and_unit(re.sub(r"\s*[\[(].*", "", name))[0])
+        same = [column for column in absent if fold_name(stem_and_unit(column)[0]) == stem]
+        if same and stem != fold_name(name):
             problem = f"is unknown: {same[0]} cannot be converted from this unit"
             notes.fault(location, problem, f"convert the values and call the column {same[0]}")
         elif suggestion:
@@ -399,10 +406,10 @@ def number(text: str) -> tuple[float, str]:
     except ValueError:
         value = math.nan
         if text.count(",") == 1 and text.replace(",", ".").replace(".", "", 1).isdigit():
-            return value, f"is {shown(text)}, decimals are written with a point"
+            return value, f"is {quote_text(text)}, decimals are written with a point"
     if math.isfinite(value):
         return value, ""
-    return value, f"is {shown(text)}, a finite number is needed" if text else "is empty"
+    return value, f"is {quote_text(text)}, a finite number is needed" if text else "is empty"
 
 
 def quantity(value: object) -> tuple[float, Unit | None]:

@@ -177,7 +177,7 @@ def in_kilo(text: str, *, has_figures: bool = False) -> str:
     return _OF_MEGA.sub("k", text)
 
 
-def shown_power(megawatt: float) -> str:
+def format_power(megawatt: float) -> str:
     """Format a power in W, kW or MW, whichever suits its size."""
     size = abs(megawatt)
     scale, unit = (1.0, "MW") if size >= 1.0 else (1e3, "kW") if size >= 1e-3 else (1e6, "W")

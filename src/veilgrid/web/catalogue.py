@@ -24,7 +24,7 @@ from veilgrid.report.plots.charts import site_schedule
 from veilgrid.report.plots.style import Picture, View
 from veilgrid.report.results import MARKER, REPORT, SUMMARY, RunRecord, damage, read_run
 from veilgrid.report.results import SCENARIO as OWN_SCENARIO
-from veilgrid.report.round_text import figure_words, market_title, promise
+from veilgrid.report.round_text import describe_value, market_title, promise
 from veilgrid.report.schedules import heading, site_schedules, spreadsheet_csv
 from veilgrid.report.time_format import clock
 from veilgrid.scenario.folders import bundled_scenarios
@@ -367,7 +367,7 @@ def _round_entry(name: str, path: Path, kind: str) -> RoundEntry:
 
 
 def _run_view(name: str, record: RunRecord, with_figures: bool) -> RunView:
-    texts = page.run_words(record.summary, record.scenario, record.tables)
+    texts = page.run_texts(record.summary, record.scenario, record.tables)
     cards = {key: _cards(texts[key]) for key in ("facts", "verdicts", "checks")}
     view = View.of(record.scenario.day(), record.tables, texts["scheme"])
     return RunView(
@@ -452,7 +452,7 @@ def _round_title(kind: str, result: Mapping[str, Any]) -> str:
         return kind
     if kind == "aggregate" and "function" in result:
         value = number(result.get("value"))
-        formatted = "withheld" if value is None else figure_words(result, value)
+        formatted = "withheld" if value is None else describe_value(result, value)
         return f"{result['function']}: {formatted}"
     if kind == "sensitivity":
         return "Sensitivity of the weighting"

@@ -16,7 +16,7 @@ from veilgrid.analytics.dp.accountant import zcdp_rho
 from veilgrid.analytics.dp.mechanisms import Guarantee
 from veilgrid.errors import Finding, InputError, invariant
 from veilgrid.mpc.comparison import Mpc
-from veilgrid.mpc.noise import SIGMA_MAX, coarsened, discrete_gaussian, gaussian_slack
+from veilgrid.mpc.noise import SIGMA_MAX, coarsen, discrete_gaussian, gaussian_slack
 from veilgrid.mpc.rounds import Steps
 from veilgrid.mpc.shares import Shares
 
@@ -182,7 +182,7 @@ def publish(mpc: Mpc, plan: FeedPlan, totals: Shares) -> Steps[list[int]]:
     count = len(totals)
     invariant(0 < count <= plan.intervals, "the feed has not ended")
     weights = np.array(plan.column[:count][::-1], np.int64)
-    figure = yield from coarsened(mpc, totals.weighted_sum(weights), plan.factor, plan.shift)
+    figure = yield from coarsen(mpc, totals.weighted_sum(weights), plan.factor, plan.shift)
     noise = yield from discrete_gaussian(mpc, 1, plan.sigma)
     return (yield from mpc.open(figure + noise))
 

@@ -23,7 +23,7 @@ from veilgrid.errors import invariant
 from veilgrid.mpc import Mpc, Shares, Steps
 from veilgrid.mpc.inputs.batch import BulkBatch
 from veilgrid.mpc.inputs.layout import Integers, Layout, Number
-from veilgrid.mpc.noise import coarsened, discrete_gaussian
+from veilgrid.mpc.noise import coarsen, discrete_gaussian
 from veilgrid.secret import Randomness
 
 
@@ -136,7 +136,7 @@ def release_statistic(mpc: Mpc, question: CalibratedQuery, batch: BulkBatch) -> 
         statistic = batch.column_sums("bin", accepted_weights)
     else:
         statistic = batch.number("value").weighted_sum(accepted_weights)
-    statistic = yield from coarsened(mpc, statistic, plan.factor, plan.shift)
+    statistic = yield from coarsen(mpc, statistic, plan.factor, plan.shift)
     if plan.mode == "committee":
         noise = yield from discrete_gaussian(mpc, len(statistic), plan.charge.sigma)
     else:

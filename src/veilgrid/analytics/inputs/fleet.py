@@ -17,7 +17,7 @@ from veilgrid.analytics.inputs.table import (
     read_name,
 )
 from veilgrid.errors import Finding
-from veilgrid.tables.reader import Notes, Table, Wanted
+from veilgrid.tables.reader import Notes, Table, TableSchema
 
 FLEET: Final = ("device", "capacity_kw", "failure_probability")
 SHOCKS: Final = ("scenario", "probability")
@@ -38,11 +38,11 @@ def read_fleet(
     """
     notes = Notes()
     shock_table = (
-        read(shocks, Wanted(required=SHOCKS, optional=FLEET[2:]), notes) if shocks else None
+        read(shocks, TableSchema(required=SHOCKS, optional=FLEET[2:]), notes) if shocks else None
     )
     names = [row.cells["scenario"] for row in shock_table.rows] if shock_table else []
     own_names = [name for name in dict.fromkeys(names) if name and name not in FLEET]
-    schema = Wanted(required=columns, names=own_names, unit="share")
+    schema = TableSchema(required=columns, names=own_names, unit="share")
     table = read(source, schema, notes)
     scenarios = _read_shocks(shock_table, table, notes) if shock_table else {}
     if not table.rows and not notes.findings:

@@ -10,7 +10,7 @@ from veilgrid.analytics.inputs.readings import READINGS
 from veilgrid.analytics.inputs.table import TableInput, is_missing, raise_errors, read
 from veilgrid.analytics.reputation.weights import TIERS
 from veilgrid.errors import Finding, InputError
-from veilgrid.tables.reader import Notes, Row, Table, Wanted, check_strangers, number
+from veilgrid.tables.reader import Notes, Row, Table, TableSchema, check_unknown_columns, number
 
 _COLUMNS: Final = ("round", "source", "value", "tier", "lower", "upper")
 _EVENT_COLUMNS: Final = ("round", "source", "truth")
@@ -26,9 +26,9 @@ def read_rounds(source: TableInput) -> tuple[ReadingHistory, list[Finding]]:
         The table is invalid; every error is listed with its row and column.
     """
     notes = Notes()
-    schema = Wanted(required=_COLUMNS, optional=("baseline",), alike=READINGS)
+    schema = TableSchema(required=_COLUMNS, optional=("baseline",), alike=READINGS)
     table = read(source, schema, notes)
-    check_strangers(table, (*_COLUMNS, "baseline"), notes)
+    check_unknown_columns(table, (*_COLUMNS, "baseline"), notes)
     raise_errors(notes)
     if not table.rows:
         raise InputError(
@@ -140,7 +140,7 @@ def read_events(source: TableInput, rounds: ReadingHistory) -> tuple[RoundLabels
     """
     notes = Notes()
     table = read(source, _EVENT_COLUMNS, notes)
-    check_strangers(table, _EVENT_COLUMNS, notes)
+    check_unknown_columns(table, _EVENT_COLUMNS, notes)
     truths: dict[int, float] = {}
     bad: dict[int, set[str]] = {}
     for row in table.rows:

@@ -12,7 +12,7 @@ from veilgrid.analytics.inputs.table import TableInput, at_least_zero, cell, rai
 from veilgrid.analytics.market.orders import WEIGHT_STEPS, Orders
 from veilgrid.analytics.market.surveillance_cleartext import OrderBook
 from veilgrid.errors import Finding
-from veilgrid.tables.reader import Notes, Row, Table, Wanted, check_strangers, shown
+from veilgrid.tables.reader import Notes, Row, Table, TableSchema, check_unknown_columns, quote_text
 from veilgrid.tables.units import written
 
 COLUMNS: Final = ("participant", "side", "price", "quantity")
@@ -34,14 +34,14 @@ def read_orders(
         not raised if ``skips_bad_rows`` is set.
     """
     notes = Notes()
-    schema = Wanted(
+    schema = TableSchema(
         required=(*COLUMNS, "bus") if with_bus else COLUMNS,
         optional=OPTIONAL,
         units=dict.fromkeys(QUANTITIES, "MW") if with_bus else {},
         alike=QUANTITIES,
     )
     table = read(source, schema, notes)
-    check_strangers(table, (*COLUMNS, *OPTIONAL), notes)
+    check_unknown_columns(table, (*COLUMNS, *OPTIONAL), notes)
     price_factor = _per_quantity(table, notes)
     skipped = [(entry.where.rpartition(" row ")[2], str(entry)) for entry in notes.findings]
     participants: list[str] = []
@@ -103,7 +103,7 @@ def _parse_order(table: Table, row: Row, times: Fraction, notes: Notes) -> _Orde
     if not row.cells["participant"]:
         notes.fault(table.at(row.line, "participant"), "is empty", "every order needs one")
     if row.cells["side"] not in ("buy", "sell"):
-        text = shown(row.cells.written("side"))
+        text = quote_text(row.cells.written("side"))
         notes.fault(table.at(row.line, "side"), f"is {text}, expected buy or sell")
     return _Order(
         _parse_price(table, row, times, notes),
@@ -174,7 +174,7 @@ def read_transfers(source: TableInput) -> tuple[list[tuple[str, str, float]], li
     notes = Notes()
     columns = ("payer", "payee", "amount")
     table = read(source, columns, notes)
-    check_strangers(table, columns, notes)
+    check_unknown_columns(table, columns, notes)
     transfers = []
     for row in table.rows:
         amount = cell(table, row, "amount", at_least_zero, notes)

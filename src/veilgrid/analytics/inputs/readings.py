@@ -18,7 +18,15 @@ from veilgrid.analytics.inputs.table import (
 )
 from veilgrid.analytics.reputation.weights import TIERS
 from veilgrid.errors import Finding, InputError
-from veilgrid.tables.reader import Notes, Row, Table, Wanted, check_strangers, meant, shown
+from veilgrid.tables.reader import (
+    Notes,
+    Row,
+    Table,
+    TableSchema,
+    check_unknown_columns,
+    quote_text,
+    suggest_name,
+)
 from veilgrid.tables.units import written
 
 COLUMNS: Final = ("source", "value", "tier", "lower", "upper")
@@ -67,8 +75,8 @@ def read_readings(
     notes = Notes()
     required = COLUMNS if has_values else tuple(name for name in COLUMNS if name != "value")
     optional = OPTIONAL if has_values else ("value", *OPTIONAL)
-    table = read(source, Wanted(required=required, optional=optional, alike=READINGS), notes)
-    check_strangers(table, (*COLUMNS, *OPTIONAL, *others), notes)
+    table = read(source, TableSchema(required=required, optional=optional, alike=READINGS), notes)
+    check_unknown_columns(table, (*COLUMNS, *OPTIONAL, *others), notes)
     skipped = [(f"row {entry.where.rpartition(' ')[2]}", str(entry)) for entry in notes.findings]
     accepted: dict[tuple[int, str], _Reading] = {}
     ordinary = [None] * len(table.rows) if is_series else _parse_valid_rows(table)
@@ -146,8 +154,8 @@ def _parse_row(table: Table, row: Row, notes: Notes, *, is_series: bool) -> _Rea
         notes.fault(table.at(row.line, "source"), "is empty", "every row needs a name")
     tier = cells["tier"]
     if tier not in TIERS:
-        advice = meant(tier, TIERS) or f"one of {', '.join(TIERS)}"
-        notes.fault(table.at(row.line, "tier"), f"is {shown(cells.written('tier'))}", advice)
+        advice = suggest_name(tier, TIERS) or f"one of {', '.join(TIERS)}"
+        notes.fault(table.at(row.line, "tier"), f"is {quote_text(cells.written('tier'))}", advice)
     if lower is not None and upper is not None and lower > upper:
         problem = f"is {lower:g}, above the upper bound {upper:g}"
         notes.fault(table.at(row.line, "lower"), problem)
@@ -175,6 +183,6 @@ def _interval(table: Table, row: Row, notes: Notes) -> int:
     text = row.cells.get("interval", "")
     if text.isdecimal() and int(text) > 0:
         return int(text)
-    problem = f"is {shown(text)}, a whole number from 1 is needed"
+    problem = f"is {quote_text(text)}, a whole number from 1 is needed"
     notes.fault(table.at(row.line, "interval"), problem)
     return 0

@@ -8,7 +8,15 @@ from typing import TYPE_CHECKING, Final, TypeAlias, TypeVar
 
 from veilgrid.errors import Finding, InputError
 from veilgrid.mpc.inputs.batch import ProgressCallback, no_progress
-from veilgrid.tables.reader import Notes, Row, Table, Wanted, number, read_table, told_once
+from veilgrid.tables.reader import (
+    Notes,
+    Row,
+    Table,
+    TableSchema,
+    merge_repeated_findings,
+    number,
+    read_table,
+)
 
 if TYPE_CHECKING:
     import pandas as pd
@@ -105,7 +113,7 @@ def open_table(
     return TableInput(name, frame.to_csv(index=False, lineterminator="\n").encode(), progress)
 
 
-def read(source: TableInput, schema: Sequence[str] | Wanted, notes: Notes) -> Table:
+def read(source: TableInput, schema: Sequence[str] | TableSchema, notes: Notes) -> Table:
     """Parse a table and record errors in its rows in ``notes``.
 
     Raises
@@ -162,4 +170,4 @@ def read_name(table: Table, row: Row, column: str, notes: Notes, seen: dict[str,
 def raise_errors(notes: Notes) -> None:
     """Raise all recorded errors, if there are any, with repeated ones merged."""
     if notes.findings:
-        raise InputError(told_once(notes.findings))
+        raise InputError(merge_repeated_findings(notes.findings))

@@ -23,7 +23,7 @@ from veilgrid.committee.config import (
 )
 from veilgrid.committee.config_checks import is_for
 from veilgrid.errors import Finding, InputError
-from veilgrid.tables.reader import Notes, Wanted
+from veilgrid.tables.reader import Notes, TableSchema
 
 _KEYS: Final = {
     "every": "every_s",
@@ -52,7 +52,7 @@ def read_sources(
     """
     table = open_table(path)
     table.check_size(INPUTS_MAX, "sources")
-    header = read(table, Wanted(required=("source",)), Notes()).header
+    header = read(table, TableSchema(required=("source",)), Notes()).header
     if FAILURE not in header and shocks is None:
         readings, _, remarks = read_readings(table, has_values=False)
         return _entries(readings.sources, [()] * len(readings.sources)), {}, remarks

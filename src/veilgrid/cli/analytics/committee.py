@@ -427,12 +427,12 @@ def ask(
     """
     from veilgrid.committee.server.on_demand import request_result
     from veilgrid.committee.server.results_log import figure_in, summarise_result, why_withheld
-    from veilgrid.deploy.node.supervise import nodes_here
+    from veilgrid.deploy.node.supervise import local_node_files
     from veilgrid.deploy.settings import read_settings
 
     if not 0 < wait_s <= 86_400:
         raise InputError([Finding("--wait", f"found {wait_s:g}, expected above 0 and up to 86400")])
-    line = request_result(read_settings(nodes_here(folder)[0]), question, wait_s)
+    line = request_result(read_settings(local_node_files(folder)[0]), question, wait_s)
     figure = figure_in(line)
     click.echo(line.decode() if as_json else summarise_result(figure))
     return 1 if why_withheld(figure) else 0

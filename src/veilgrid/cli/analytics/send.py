@@ -17,12 +17,12 @@ from click.core import ParameterSource
 
 from veilgrid.deploy.devices.meter_inputs import (
     Access,
-    Followed,
+    IntervalMeter,
     MeterValue,
-    OnTopic,
+    TopicReader,
     added,
-    in_file,
-    on_web,
+    file_reader,
+    url_reader,
 )
 from veilgrid.deploy.mqtt import broker_at
 from veilgrid.errors import Finding, InputError
@@ -136,7 +136,7 @@ def send(
         Sender(credentials, key_file, lambda text: click.echo(text, err=True)) as sender,
     ):
         read = _open_meters(meter_options, stack)
-        reading = (lambda _: value) if read is None else Followed(read)
+        reading = (lambda _: value) if read is None else IntervalMeter(read)
         began = time.monotonic()
         functions = sender.questions(timeout_s)
         has_reading = value is not None or read is not None
@@ -177,7 +177,7 @@ def _open_meters(
     )
     if options["mqtt"] is not None:
         broker = broker_at(options["mqtt"], user, options["password_file"], authority)
-        topics = [OnTopic(broker, name, pick) for name in options["topic"]]
+        topics = [TopicReader(broker, name, pick) for name in options["topic"]]
         for topic in topics:
             stack.callback(topic.close)
         return added(topics, options["unit"])
@@ -188,9 +188,9 @@ def _open_meters(
     )
     return added(
         [
-            on_web(location, pick, access)
+            url_reader(location, pick, access)
             if location.startswith(_WEB)
-            else in_file(Path(location), pick)
+            else file_reader(Path(location), pick)
             for location in follow
         ],
         options["unit"],
@@ -311,7 +311,7 @@ def _send_rounds(
         if (
             value is not None
             and sender.is_held
-            and isinstance(reading, Followed)
+            and isinstance(reading, IntervalMeter)
             and done != rounds
         ):
             sender.rest(offer, partial(reading.differs, value))

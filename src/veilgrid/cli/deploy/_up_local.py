@@ -19,8 +19,8 @@ import click
 from veilgrid.cli.warnings import tell
 from veilgrid.errors import SetupError
 from veilgrid.files import write_file
+from veilgrid.runtime.supervisor.deployment import Deployment
 from veilgrid.runtime.supervisor.lifecycle import ProcessExit
-from veilgrid.runtime.supervisor.supervisor import Deployment
 from veilgrid.scenario.scenario import Scenario
 
 EVENTS = "events.jsonl"

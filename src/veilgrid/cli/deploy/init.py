@@ -15,7 +15,7 @@ from veilgrid.deploy.enrolment import BUNDLE, BUNDLES, read_request, requests_in
 from veilgrid.deploy.keys import KeyFolder
 from veilgrid.deploy.member_data import DATA, kept_notices
 from veilgrid.deploy.next_day import REGISTER, NextDay, write_next_day
-from veilgrid.deploy.node.supervise import nodes_here
+from veilgrid.deploy.node.supervise import local_node_files
 from veilgrid.deploy.service_files import write_services
 from veilgrid.deploy.settings import (
     DEPLOYMENT,
@@ -235,7 +235,7 @@ def _next_day(
     after = write_next_day(folder, day)
     bundles = write_bundles(folder) if requests_in(folder) else []
     if prices:
-        write_services(folder, [path.stem for path in nodes_here(folder)], folder.absolute())
+        write_services(folder, [path.stem for path in local_node_files(folder)], folder.absolute())
     for notice in kept_notices(folder):
         click.echo(notice, err=True)
     name = f"{loaded.name} run {after.run}"

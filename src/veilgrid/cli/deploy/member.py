@@ -11,7 +11,7 @@ from veilgrid.deploy.daily.transport import call_operator
 from veilgrid.deploy.members.add_device import add_device
 from veilgrid.deploy.members.invitations import VALID_DAYS, encode_invitation
 from veilgrid.deploy.members.membership import add_member, invite_members, remove_member
-from veilgrid.deploy.node.supervise import nodes_here
+from veilgrid.deploy.node.supervise import local_node_files
 from veilgrid.deploy.settings import Settings, read_settings
 from veilgrid.errors import Finding, InputError
 
@@ -144,7 +144,7 @@ def add_device_command(
 
 
 def _member_sites(folder: Path) -> list[Settings]:
-    processes = [read_settings(path) for path in nodes_here(folder)]
+    processes = [read_settings(path) for path in local_node_files(folder)]
     sites = [
         process
         for process in processes

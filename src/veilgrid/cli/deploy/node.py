@@ -10,7 +10,7 @@ from typing import TextIO
 
 import click
 
-from veilgrid.deploy.maintenance import maintained, try_renewal
+from veilgrid.deploy.maintenance import background_maintenance, try_renewal
 from veilgrid.deploy.settings import COMMITTEE, Settings, read_settings
 from veilgrid.errors import Finding, InputError, SetupError
 
@@ -75,17 +75,19 @@ def node(
     if rehearse and not settings.deployment.closes:
         advice = "leave it out, or set the time of gate closure as `closes` in deployment.toml"
         raise InputError([Finding("--rehearse", "is for deployments that plan every day", advice)])
-    from veilgrid.deploy.node.health import Board, StatusServer
-    from veilgrid.deploy.node.main import EveryDay, OneDay, Options
+    from veilgrid.deploy.node.health import StatusRegistry, StatusServer
+    from veilgrid.deploy.node.main import DailyRunner, DayRunner, Options
     from veilgrid.deploy.preflight import check_files
 
     for remark in check_files(settings, time.time()):
         _log.warning("%s", remark)
     exits_after_day = once or as_json
     options = Options(wait_s=wait_s, linger_s=linger_s, stays=not exits_after_day, out=out)
-    board = Board(settings.me.node, settings.me.role)
+    board = StatusRegistry(settings.me.node, settings.me.role)
     with contextlib.ExitStack() as stack:
-        stack.enter_context(maintained(settings, lambda s: board.update(certificate_expires_s=s)))
+        stack.enter_context(
+            background_maintenance(settings, lambda s: board.update(certificate_expires_s=s))
+        )
         if settings.file.status:
             try:
                 stack.enter_context(StatusServer(board, settings.file.status))
@@ -98,7 +100,7 @@ def node(
             plans = out or settings.deployment_path.parent / "plans"
             stack.enter_context(running_services(settings, plans, render_files, board.update))
         if settings.deployment.closes:
-            days = EveryDay(
+            days = DailyRunner(
                 lambda: read_settings(config),
                 options,
                 board,
@@ -106,7 +108,7 @@ def node(
             )
             code, result = days.run(), days.found
         else:
-            day = OneDay(settings, options, board)
+            day = DayRunner(settings, options, board)
             code, result = day.run(), day.found
     if as_json and result:
         click.echo(json.dumps(result))
@@ -119,14 +121,16 @@ def _run_committee(settings: Settings, wait_s: float, out: Path | None, *, has_e
         problem = "apply to planning days; a committee runs until it is stopped"
         raise InputError([Finding("--once, --json, --rehearse", problem, "leave them out")])
     from veilgrid.committee.server.node import CommitteeProcess
-    from veilgrid.deploy.node.health import Board, StatusServer
+    from veilgrid.deploy.node.health import StatusRegistry, StatusServer
     from veilgrid.deploy.preflight import check_files
 
     for remark in check_files(settings, time.time()):
         _log.warning("%s", remark)
-    board = Board(settings.me.node, settings.me.role)
+    board = StatusRegistry(settings.me.node, settings.me.role)
     with contextlib.ExitStack() as stack:
-        stack.enter_context(maintained(settings, lambda s: board.update(certificate_expires_s=s)))
+        stack.enter_context(
+            background_maintenance(settings, lambda s: board.update(certificate_expires_s=s))
+        )
         if settings.file.status:
             stack.enter_context(StatusServer(board, settings.file.status))
         return CommitteeProcess(settings, board, wait_s, out).run()

@@ -151,12 +151,12 @@ def _run_trials(trials: list[_Trial], workers: Workers) -> Iterator[tuple[str, _
 def _run_trial(trial: _Trial) -> _SchemeResult:
     """Plan a day under one scheme, and attack it if requested."""
     from veilgrid.cli.attack import attacks_on
-    from veilgrid.deploy.local.sealed import ByProcesses
+    from veilgrid.deploy.local.sealed import ProcessSolver
 
     scheme, scenario = trial.scheme, trial.scenario
     randomness = randomness_of(trial.seed)
     is_apart = SCHEMES[scheme].uses_mpc and trial.seed is None
-    more = {"drive": ByProcesses(tell=notify)} if is_apart else {}
+    more = {"drive": ProcessSolver(tell=notify)} if is_apart else {}
     options = RunOptions(scheme=scheme, is_best_effort=trial.is_best_effort)
     plan, summary = plan_with_progress(scenario, options, randomness, **more)
     if summary["status"] == "aborted":

@@ -57,10 +57,10 @@ from veilgrid.committee.server.source_changes import (
     load_changes,
 )
 from veilgrid.committee.server.source_updates import wait_for_local_change, wait_for_remote_change
-from veilgrid.deploy.node.health import Board
+from veilgrid.deploy.node.health import StatusRegistry
 from veilgrid.deploy.node.role import names_of
 from veilgrid.deploy.node.sealed_roles import box_key_of
-from veilgrid.deploy.node.serve import Manners, Part, serve
+from veilgrid.deploy.node.serve import Part, ServeOptions, serve
 from veilgrid.deploy.settings import Settings
 from veilgrid.machine import Machine, NodeId, Received
 from veilgrid.mpc.session.messages import MEMBERS_MIN, Outcome
@@ -76,7 +76,7 @@ _PARTS: Final = ("call", "readings", "computation")
 _log = logging.getLogger("veilgrid.node")
 
 
-def agreed_of(settings: Settings) -> dict[str, Agreed]:
+def current_queries(settings: Settings) -> dict[str, Agreed]:
     """Return the current configuration of each query; see :func:`configure_queries`."""
     return configure_queries(settings, load_changes(settings))
 
@@ -104,7 +104,7 @@ class CommitteeProcess:
     """
 
     settings: Settings
-    board: Board
+    board: StatusRegistry
     wait_s: float
     out: Path | None = None
     _moments_s: dict[str, list[float]] = field(default_factory=dict)
@@ -113,7 +113,7 @@ class CommitteeProcess:
     def run(self) -> int:
         """Return the exit code: 0 after a stop."""
         settings = self.settings
-        agreed_of(settings)  # Invalid files are reported before anything is opened.
+        current_queries(settings)  # Invalid files are reported before anything is opened.
         folder = self.out or settings.deployment_path.parent / FIGURES
         results = ResultsLog(folder / f"{settings.node}.jsonl")
         self.board.lines.extend(results.recent)
@@ -155,7 +155,7 @@ class CommitteeProcess:
         )
         api = _source_api(settings, queries, changes, timeout_s)
         processes: list[NodeProcess] = []
-        options = Manners(
+        options = ServeOptions(
             wait_s=self.wait_s,
             linger_s=0.0,
             stays=True,

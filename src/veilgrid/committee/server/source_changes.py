@@ -108,7 +108,7 @@ def configure_queries(
         The file is missing or differs from the one that the committee agreed on.
     """
     path, deployment = settings.register_path, settings.deployment
-    file = read_questions(settings.register_octets().decode(errors="replace"), str(path))
+    file = read_questions(settings.read_public_parameters().decode(errors="replace"), str(path))
     if changes:
         if not deployment.changing_sources:
             advice = "set changing_sources = true on all hosts, and restart them"

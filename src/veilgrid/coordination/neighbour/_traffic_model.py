@@ -6,7 +6,7 @@ doubles and 64-bit integers [coordination 11.1].
 
 import msgspec
 
-from veilgrid.coordination.loop import Coordinated
+from veilgrid.coordination.loop import CoordinationRun
 
 
 class SubtreeStart(msgspec.Struct, frozen=True, tag="Opened"):
@@ -122,7 +122,7 @@ Command = Level | Announced | PricesStand | SubtreeGapRequest | Move | RunOver
 
 
 def sweep_traffic(
-    *, edge_count: int, interval_count: int, memory: int, run: Coordinated, has_limits: bool
+    *, edge_count: int, interval_count: int, memory: int, run: CoordinationRun, has_limits: bool
 ) -> tuple[int, int]:
     """Estimate the messages and bytes of a run between neighbours.
 

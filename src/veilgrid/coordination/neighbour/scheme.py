@@ -11,7 +11,7 @@ from dataclasses import dataclass, replace
 
 from veilgrid.coordination.baselines import central
 from veilgrid.coordination.coordinator import ExchangeSettings, Metric
-from veilgrid.coordination.loop import Coordinated, LocalSites, Sites, coordinate
+from veilgrid.coordination.loop import CoordinationRun, LocalSites, Sites, coordinate
 from veilgrid.coordination.neighbour._traffic_model import sweep_traffic
 from veilgrid.coordination.neighbour._tree import NeighbourState
 from veilgrid.coordination.neighbour.consensus import EdgeCopies, EdgeSettings, Tamper, plan_edge
@@ -47,7 +47,7 @@ class NeighbourSettings(ExchangeSettings):
         return replace(self, apart_max=self.apart_max * min(1.0, 1.0 / day.network.base_mva))
 
 
-def counted(day: Day, limits: Limits, run: Coordinated) -> Coordination:
+def counted(day: Day, limits: Limits, run: CoordinationRun) -> Coordination:
     """Return the outcome with an estimate of the traffic that neighbours would send."""
     message_count, byte_count = sweep_traffic(
         edge_count=len(day.sites) - 1,

@@ -11,16 +11,19 @@ def octets_of(values: npt.ArrayLike) -> bytes:
     return np.ascontiguousarray(values, dtype="<f8").tobytes()
 
 
-def doubles_in(data: bytes) -> Floats:
-    """Decode a flat array without checks or copying. Use :func:`floats_of` for untrusted data."""
+def decode_doubles(data: bytes) -> Floats:
+    """Decode a flat array without checks or copying.
+
+    Use :func:`decode_checked_doubles` for untrusted data.
+    """
     return np.frombuffer(data, dtype="<f8")
 
 
-def floats_of(data: bytes, *shape: int) -> Floats | None:
+def decode_checked_doubles(data: bytes, *shape: int) -> Floats | None:
     """Decode a finite array of this shape, or return ``None``. One axis may have length -1."""
     if len(data) % 8:
         return None
-    flat = doubles_in(data)
+    flat = decode_doubles(data)
     known = int(np.prod([length for length in shape if length >= 0]))
     if -1 in shape:
         if known == 0 or len(flat) % known:

@@ -138,7 +138,7 @@ class Register:
         """The scaling factors of the inverse penalties, (interval,)."""
         return np.ones(self.interval_count) if self.stiffness is None else 1.0 / self.stiffness
 
-    def stiffened(self, stiffness: Floats | None) -> "Register":
+    def with_penalty_scaling(self, stiffness: Floats | None) -> "Register":
         """Return a copy whose initial penalties are scaled by ``stiffness``, (interval,)."""
         return self._copy_with(stiffness=stiffness)
 
@@ -162,7 +162,7 @@ class Register:
         """Return a copy with the constraint tightening margin ``inner``, in per-unit."""
         return self._copy_with(inner=inner)
 
-    def grained(self, grain: int) -> "Register":
+    def with_grain(self, grain: int) -> "Register":
         """Return a copy that reveals prices at another resolution. No matrix depends on it."""
         return self if grain == self.grain else self._copy_with(grain=grain)
 

@@ -10,7 +10,7 @@ import msgspec
 from veilgrid.deploy.daily.bulletin import Bulletin, DayInputs, Declaration, Request
 from veilgrid.deploy.daily.calendar import horizon_on
 from veilgrid.deploy.daily.operator import Pause
-from veilgrid.deploy.daily.register import declare
+from veilgrid.deploy.daily.public_parameters import declare
 from veilgrid.deploy.daily.store import (
     announced_deployment,
     earlier_turns,

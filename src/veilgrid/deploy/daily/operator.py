@@ -21,7 +21,7 @@ from veilgrid.deploy.daily.bulletin import (
     verify_message,
 )
 from veilgrid.deploy.daily.collect import InputCollector
-from veilgrid.deploy.daily.register import build_register, shape_of
+from veilgrid.deploy.daily.public_parameters import build_register, shape_of
 from veilgrid.deploy.daily.sources import InputsFile, read_inputs_file
 from veilgrid.deploy.daily.store import (
     announced_deployment,
@@ -111,7 +111,7 @@ class BulletinService:
             inputs = _collect(settings, turn, pause, retries=retries)
             save_record(settings, turn.slug, inputs)
         declarations, left_out = self._gather(settings, inputs, pause)
-        base = Registered.read(settings.register_octets(), str(settings.register_path))
+        base = Registered.read(settings.read_public_parameters(), str(settings.register_path))
         sites = [site for declaration in declarations for site in declaration.sites]
         typical = open_scenario(settings.deployment_path.parent / PUBLIC)
         processes = announced_deployment(settings, inputs).process

@@ -94,7 +94,7 @@ def membership_changes(
     return notices, warnings
 
 
-def settings_under(settings: Settings, turn: Turn, bulletin: Bulletin) -> Settings:
+def settings_for_run(settings: Settings, turn: Turn, bulletin: Bulletin) -> Settings:
     """Return the settings of a run, with the bulletin's membership and public parameters.
 
     The session name is a digest of the membership file, which names the parameters' digest. So

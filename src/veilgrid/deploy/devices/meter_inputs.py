@@ -52,7 +52,7 @@ class MeterValue:
     unit: str = ""
 
 
-class Followed:
+class IntervalMeter:
     """A meter that is read once in each interval, however many queries use it.
 
     Parameters
@@ -212,7 +212,7 @@ def _state_metadata(text: str, pick: str | None) -> tuple[float | None, str]:
         return None, str(unit)
 
 
-def in_file(path: Path, pick: str | None) -> Callable[[], MeterValue]:
+def file_reader(path: Path, pick: str | None) -> Callable[[], MeterValue]:
     """Return a reader for the last line of a file that grows or is rewritten."""
 
     def read() -> MeterValue:
@@ -256,7 +256,7 @@ class Access:
         return f"Basic {b64encode(f'{self.user}:{password}'.encode()).decode()}"
 
 
-def on_web(address: str, pick: str | None, access: Access) -> Callable[[], MeterValue]:
+def url_reader(address: str, pick: str | None, access: Access) -> Callable[[], MeterValue]:
     """Return a reader that requests a URL for each reading."""
     headers = {"Accept": "application/json, text/plain"}
     if header := access.header():
@@ -273,7 +273,7 @@ def on_web(address: str, pick: str | None, access: Access) -> Callable[[], Meter
     return read
 
 
-class OnTopic:
+class TopicReader:
     """A reader for the last message of an MQTT topic. It reconnects until the broker answers.
 
     A retained message may be of any age, so it counts only if it carries its own time.

@@ -10,7 +10,7 @@ from typing import Any
 import msgspec
 
 from veilgrid.attest.software import SoftwareProvider
-from veilgrid.coordination.baselines import with_own_rule_choices
+from veilgrid.coordination.baselines import fix_rule_decisions
 from veilgrid.deploy.attested_roles import attested, software_files
 from veilgrid.grid.day import Day
 from veilgrid.grid.lindistflow import Limits
@@ -26,9 +26,9 @@ from veilgrid.masked.assembly import (
     with_keys,
 )
 from veilgrid.masked.messages import DayResult, StepEnded
+from veilgrid.runtime.supervisor.deployment import Deployment
 from veilgrid.runtime.supervisor.lifecycle import ProcessExit
 from veilgrid.runtime.supervisor.spec import ProcessSpec
-from veilgrid.runtime.supervisor.supervisor import Deployment
 from veilgrid.secret import Randomness
 from veilgrid.signature import Signs
 
@@ -62,7 +62,7 @@ class _ProcessArguments(msgspec.Struct, frozen=True):
 
 def _specs(day: Day, agreement: LedgerAgreement, attestation_folder: Path) -> Iterator[ProcessSpec]:
     """Yield the process of each role; none receives another site's bid."""
-    day, limits = with_own_rule_choices(day), Limits.of(day.network)
+    day, limits = fix_rule_decisions(day), Limits.of(day.network)
     root, policy, measurement = software_files(attestation_folder)
     for node, role in roles_of(agreement).items():
         arguments = role_arguments(node, day, limits, agreement)

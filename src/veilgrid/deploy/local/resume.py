@@ -17,7 +17,7 @@ from typing import Any, Final
 
 import numpy as np
 
-from veilgrid.deploy.local.sealed import SITE_PROCESSES, ByProcesses, Participants
+from veilgrid.deploy.local.sealed import SITE_PROCESSES, Participants, ProcessSolver
 from veilgrid.errors import Finding, InputError, SetupError
 from veilgrid.files import PRIVATE_FILE, PRIVATE_FOLDER, is_temporary, write_file
 from veilgrid.machine import NodeId
@@ -27,8 +27,15 @@ from veilgrid.runtime.journal import KEY_LENGTH, Journal
 from veilgrid.runtime.posix import try_lock
 from veilgrid.scenario.scenario import Scenario
 from veilgrid.sealed.messages import BidsCommitted
-from veilgrid.sealed.resume import DayBegun, Kept, MachineRecord, Machines, bid_count, bids_kept
-from veilgrid.sealed.scheme import Incarnation
+from veilgrid.sealed.resume import (
+    DayBegun,
+    Kept,
+    MachineRecord,
+    MachineRecords,
+    bid_count,
+    committed_bid_count,
+)
+from veilgrid.sealed.scheme import RunState
 from veilgrid.secret import Randomness, Secret
 
 _JOURNAL: Final = "journal"
@@ -45,7 +52,7 @@ def folder_of(target: Path) -> Path:
     return path.with_name(path.name + ".unfinished")
 
 
-def check_kept(target: Path) -> None:
+def check_journal_folder(target: Path) -> None:
     """Raise an error if the journals' folder contains files that veilgrid did not write."""
     folder = folder_of(target)
     contents = {path.name for path in folder.iterdir()} if folder.is_dir() else set()
@@ -60,11 +67,11 @@ def drop(target: Path) -> None:
     """Remove the journals, because the results are written or the run is abandoned."""
     folder = folder_of(target)
     if folder.is_dir():
-        check_kept(target)
+        check_journal_folder(target)
         shutil.rmtree(folder)
 
 
-def left_behind(target: Path) -> str:
+def resume_hint(target: Path) -> str:
     """Return the message that tells the user how to resume an interrupted run."""
     return f"progress is saved in {folder_of(target)}; repeat the command with --resume to continue"
 
@@ -94,18 +101,18 @@ class UnfinishedDay:
         """True if the day runs in separate processes; a resumed day keeps its original mode."""
         return self.header.site_processes > 0
 
-    def incarnation(self) -> Incarnation:
+    def incarnation(self) -> RunState:
         """Return the state with which the day resumes in this process."""
         return self.header.incarnation(self.records, self._persist)
 
-    def drive(self) -> ByProcesses:
+    def drive(self) -> ProcessSolver:
         """Return the driver that resumes the day in separate processes."""
         participants = Participants(
             keys=self.header.keys(),
             name=self.header.day,
             site_processes=self.header.site_processes,
         )
-        return ByProcesses(
+        return ProcessSolver(
             tell=self.tell,
             participants=participants,
             journals=self._journal,
@@ -123,7 +130,7 @@ class UnfinishedDay:
     def _persist(self, node: NodeId, record: Any) -> None:
         if node not in self._journals:
             path, key = self._journal(node)
-            self._journals[node] = Journal.open(path, Codec(Machines), key)
+            self._journals[node] = Journal.open(path, Codec(MachineRecords), key)
         self._journals[node].append(record)
         self._journals[node].sync()
         if isinstance(record, BidsCommitted) and node not in self._committed_parties:
@@ -156,7 +163,7 @@ def kept(
     SetupError
         It cannot be written or read, or another run uses it.
     """
-    check_kept(target)
+    check_journal_folder(target)
     folder = folder_of(target)
     if not is_resumed and folder.is_dir():
         drop(target)
@@ -167,7 +174,7 @@ def kept(
     try:
         header = _read_header(journal, digest, folder, key)
         records = _records(folder, key) if header else {}
-        count = bids_kept(header, records) if header else 0
+        count = committed_bid_count(header, records) if header else 0
         if header is None or not count:
             if is_resumed:
                 reason = "no bids were committed before the interruption"
@@ -191,7 +198,7 @@ def kept(
         try:
             yield unfinished
         except KeyboardInterrupt:
-            tell(left_behind(target))
+            tell(resume_hint(target))
             raise
         finally:
             unfinished.close()
@@ -238,7 +245,7 @@ def _records(folder: Path, key: Secret[bytes]) -> dict[NodeId, Sequence[Any]]:
     for path in sorted(folder.glob(f"*{_SUFFIX}")):
         node = NodeId(path.name.removesuffix(_SUFFIX))
         _await_release(path)
-        journal = Journal.open(path, Codec(Machines), _journal_of(folder, key, node)[1])
+        journal = Journal.open(path, Codec(MachineRecords), _journal_of(folder, key, node)[1])
         by_node[node] = journal.records
         journal.close()
     return by_node
@@ -269,7 +276,7 @@ def _read_header(
         for node in sorted({record.node for record in legacy}):
             path, node_key = _journal_of(folder, key, NodeId(node))
             path.unlink(missing_ok=True)
-            machine = Journal.open(path, Codec(Machines), node_key)
+            machine = Journal.open(path, Codec(MachineRecords), node_key)
             for record in legacy:
                 if record.node == node:
                     machine.append(record.record)

@@ -21,7 +21,7 @@ from veilgrid.coordination.outcome import (
     ProgressSink,
     RunStatus,
 )
-from veilgrid.coordination.public.float_bytes import doubles_in, octets_of
+from veilgrid.coordination.public.float_bytes import decode_doubles, octets_of
 from veilgrid.coordination.public.public_day import SETTINGS, PublicDay, plans_alone
 from veilgrid.coordination.public.serialise import pack_public, pack_site
 from veilgrid.deploy.local.progress import BidsGathered, FinalState, Iterated, ProgressEvent
@@ -33,9 +33,9 @@ from veilgrid.machine import NodeId
 from veilgrid.mpc.field import prime
 from veilgrid.mpc.session.workload import warm_up
 from veilgrid.runtime.supervisor import fork_server
+from veilgrid.runtime.supervisor.deployment import Deployment
 from veilgrid.runtime.supervisor.lifecycle import ProcessExit
 from veilgrid.runtime.supervisor.spec import ProcessResult, ProcessSpec
-from veilgrid.runtime.supervisor.supervisor import Deployment
 from veilgrid.runtime.supervisor.wiring import Wiring
 from veilgrid.sealed.assembly import (
     AgentArguments,
@@ -45,7 +45,7 @@ from veilgrid.sealed.assembly import (
 )
 from veilgrid.sealed.keys import AGENT_NODE, SITES, Keys
 from veilgrid.sealed.messages import Collected, DayEnded, SplittingStates, Stopped
-from veilgrid.sealed.scheme import Driven, blank, coordination_of, on_ledger
+from veilgrid.sealed.scheme import Driven, blank, coordination_of, record_on_ledger
 from veilgrid.sealed.site.journal_records import SiteOutcome
 from veilgrid.sealed.size_limits import check_size
 from veilgrid.sealed.warm_start import Start
@@ -184,7 +184,7 @@ def sealed_specs(
 def _states_of(last_states: SplittingStates, buses: list[int]) -> SplittingStates:
     """Return the ADMM states of a subset of the buses."""
     subset = [bus for bus in last_states.own if bus in set(buses)]
-    values = doubles_in(last_states.values).reshape(4, len(last_states.own), -1)
+    values = decode_doubles(last_states.values).reshape(4, len(last_states.own), -1)
     indices = [last_states.own.index(bus) for bus in subset]
     return SplittingStates(subset, np.ascontiguousarray(values[:, indices]).tobytes())
 
@@ -192,7 +192,7 @@ def _states_of(last_states: SplittingStates, buses: list[int]) -> SplittingState
 def _merge_states(parts: list[SplittingStates]) -> SplittingStates:
     """Merge the ADMM states of all site processes."""
     pairs = [
-        (bus, doubles_in(part.values).reshape(4, len(part.own), -1)[:, index])
+        (bus, decode_doubles(part.values).reshape(4, len(part.own), -1)[:, index])
         for part in parts
         for index, bus in enumerate(part.own)
     ]
@@ -324,7 +324,7 @@ def _are_kernels_compiled() -> bool:
 
 
 @dataclass(frozen=True, kw_only=True)
-class ByProcesses:
+class ProcessSolver:
     """A solver that plans sealed days in local processes; pass it to :func:`plan_day` as ``drive``.
 
     Attributes
@@ -405,7 +405,7 @@ class ByProcesses:
             bus: keys.salt(participants.name, bus) for bus, keys in participants.keys.sites.items()
         }
         digests: Mapping[int, bytes] = sealed.reports(BidsGathered)[-1].digests
-        return on_ledger(day, coordination, digests, salts, randomness)
+        return record_on_ledger(day, coordination, digests, salts, randomness)
 
 
 def _describe_processes(processes: list[dict[str, object]]) -> str:

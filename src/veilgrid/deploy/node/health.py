@@ -83,7 +83,7 @@ class ProcessStatus:
         return not self.missing and not self.service_failures and self.state != "failed"
 
 
-class Board:
+class StatusRegistry:
     """The current status of a process, which any thread may read; also a Prometheus collector."""
 
     def __init__(self, node: str, role: str) -> None:
@@ -260,7 +260,7 @@ class ThreadServer:
 class StatusServer(ThreadServer):
     """The server of ``/health``, ``/metrics`` and ``/figures``."""
 
-    def __init__(self, board: Board, address: str) -> None:
+    def __init__(self, board: StatusRegistry, address: str) -> None:
         super().__init__(_handler(board), address, "change `status` in the process's file")
 
 
@@ -299,7 +299,7 @@ def ask_health(address: str) -> tuple[bool, dict[str, Any]]:
         connection.close()
 
 
-def _handler(board: Board) -> type[PlainHandler]:
+def _handler(board: StatusRegistry) -> type[PlainHandler]:
     from prometheus_client import CONTENT_TYPE_LATEST, CollectorRegistry, generate_latest
 
     registry = CollectorRegistry()

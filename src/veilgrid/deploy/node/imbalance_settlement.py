@@ -25,11 +25,11 @@ from veilgrid.grid.day import Day
 from veilgrid.grid.network import Floats
 from veilgrid.pki import write_private
 from veilgrid.plan.settlement import MICRO, deviation_payment
-from veilgrid.scenario.discovery import found_files
+from veilgrid.scenario.discovery import match_files
 from veilgrid.scenario.folders import open_scenario
 from veilgrid.scenario.for_date import READINGS, are_readings
 from veilgrid.scenario.scenario import Scenario
-from veilgrid.tables.reader import Notes, likewise, told_once
+from veilgrid.tables.reader import Notes, format_more_rows, merge_repeated_findings
 
 POLL_S: Final = 5.0
 _PLAUSIBLE_FACTOR: Final = 20.0
@@ -97,7 +97,7 @@ def settle_past_days(settings: Settings, out: Path) -> list[Path]:
             continue
         price = settings.deployment.deviation_price
         result = settled(scenario.day(), plan, metered, scenario.network.base_mva, price)
-        result["remarks"] = [str(remark) for remark in told_once(notes.remarks)]
+        result["remarks"] = [str(remark) for remark in merge_repeated_findings(notes.remarks)]
         for remark in result["remarks"]:
             _log.warning("%s/%s", day, remark)
         path.parent.mkdir(parents=True, exist_ok=True)
@@ -112,7 +112,7 @@ def _read_meters(
     files: Mapping[str, bytes], scenario: Scenario, plan: list[dict[str, Any]], notes: Notes
 ) -> dict[str, Floats]:
     """Return the net demand in MW of the planned sites that have a column."""
-    file = found_files(files, (READINGS,), notes).get(READINGS)
+    file = match_files(files, (READINGS,), notes).get(READINGS)
     if file is None:
         raise InputError(notes.findings or [Finding(READINGS, "is missing")])
     file = readings_file(file.name, file.data, file.unit)
@@ -131,7 +131,9 @@ def _read_meters(
     readings = read_readings(file, names, horizon, notes, required=metered, default_unit="MW")
     for name, values in readings.net_kwh.items():
         if len(gaps := np.flatnonzero(np.isnan(values))):
-            notes.fault(readings.at(gaps[0], name), "has no reading" + likewise(len(gaps) - 1))
+            notes.fault(
+                readings.at(gaps[0], name), "has no reading" + format_more_rows(len(gaps) - 1)
+            )
     peak_kw = max([2.5, *(1000 * power.max() for power in powers_mw.values())])
     limit_kw = _PLAUSIBLE_FACTOR * peak_kw
     check_plausible(readings, list(readings.net_kwh), horizon.hours, limit_kw, notes)

@@ -8,7 +8,7 @@ from typing import Any, Final
 
 import numpy as np
 
-from veilgrid.deploy.day_files import last_plan, measured_in
+from veilgrid.deploy.day_files import last_plan, read_measured_energy
 from veilgrid.deploy.settings import Settings
 from veilgrid.grid.day import Day
 from veilgrid.grid.horizon import Horizon
@@ -18,7 +18,7 @@ from veilgrid.grid.site import Site
 _STORED: Final = ("stored energy", "stored heat")
 
 
-def with_past(settings: Settings, day: Day, base_mva: float) -> Day:
+def fix_elapsed_intervals(settings: Settings, day: Day, base_mva: float) -> Day:
     """Fix the elapsed intervals of this process's sites. A day-ahead run changes nothing.
 
     A site without an earlier plan of the day is assumed to have followed its fallback so far.
@@ -27,7 +27,7 @@ def with_past(settings: Settings, day: Day, base_mva: float) -> Day:
     if turn is None or not turn.since or settings.me.role != "site":
         return day
     earlier_plans = {site["site"]: site["kept"] for site in last_plan(settings, turn.day, turn)}
-    measured = measured_in(settings.data_folder)
+    measured = read_measured_energy(settings.data_folder)
     count = begun(day.horizon, turn.since)
 
     def earlier_plan(site: Site) -> Mapping[str, Any]:

@@ -16,15 +16,15 @@ from typing import Any, Final
 
 from veilgrid.deploy.daily.member import fetch_bulletin
 from veilgrid.deploy.daily.operator import BulletinService, Pause
-from veilgrid.deploy.daily.store import announced_deployment, membership_changes, settings_under
+from veilgrid.deploy.daily.store import announced_deployment, membership_changes, settings_for_run
 from veilgrid.deploy.daily.transport import serving
-from veilgrid.deploy.day_files import at_gate_closure, keep_plan, tariff_warnings
+from veilgrid.deploy.day_files import at_gate_closure, store_plan, tariff_warnings
 from veilgrid.deploy.gate_closure import Turn, following, present
-from veilgrid.deploy.node.health import Board
+from veilgrid.deploy.node.health import StatusRegistry
 from veilgrid.deploy.node.imbalance_settlement import settling_in_background
 from veilgrid.deploy.node.role import Work
 from veilgrid.deploy.node.role_wiring import work_of
-from veilgrid.deploy.node.serve import Manners, serve
+from veilgrid.deploy.node.serve import ServeOptions, serve
 from veilgrid.deploy.settings import Settings
 from veilgrid.errors import (
     RunAborted,
@@ -66,7 +66,7 @@ class Options:
 
 
 @dataclass(slots=True)
-class OneDay:
+class DayRunner:
     """One day of one process, whose outcome is logged, written and turned into an exit code.
 
     Attributes
@@ -79,7 +79,7 @@ class OneDay:
 
     settings: Settings
     options: Options
-    board: Board
+    board: StatusRegistry
     until_s: float = math.inf
     left_out: dict[str, str] = field(default_factory=dict)
     found: dict[str, Any] = field(default_factory=dict)
@@ -100,7 +100,7 @@ class OneDay:
         ended = [False]
 
         async def main() -> int:
-            serve_options = Manners(
+            serve_options = ServeOptions(
                 wait_s=self.options.wait_s,
                 linger_s=self.options.linger_s,
                 stays=self.options.stays,
@@ -166,7 +166,7 @@ class OneDay:
             return
         # Devices follow the stored plan, and the next day starts from its end.
         if is_wanted(self._last) or _status(self._last) == "iteration_limit":
-            keep_plan(self.settings, [site for site in sites if "kept" in site])
+            store_plan(self.settings, [site for site in sites if "kept" in site])
         self._written, folder = document, self.options.out
         if folder is None:
             return
@@ -178,7 +178,7 @@ class OneDay:
             _log.info("wrote %s", path)
 
 
-class EveryDay:
+class DailyRunner:
     """A loop that plans one day after another until the process is stopped.
 
     After a transient fault, such as a full disk or missing peers, the day is tried again until the
@@ -198,7 +198,7 @@ class EveryDay:
         self,
         read: Callable[[], Settings],
         options: Options,
-        board: Board,
+        board: StatusRegistry,
         rehearsals: int = 0,
     ) -> None:
         self._read, self._options, self._board = read, options, board
@@ -294,7 +294,7 @@ class EveryDay:
             ):
                 left_out[settings.me.node] = "it was not a member at gate closure"
             else:
-                settings = settings_under(settings, turn, bulletin)
+                settings = settings_for_run(settings, turn, bulletin)
         warnings = tuple(tariff_warnings(settings, turn)) if inputs is None else inputs.warnings
         warnings = (*warnings, *new_keys)
         self._board.update(warnings=warnings, left_out=_by_site(settings, left_out), missing={})
@@ -313,7 +313,7 @@ class EveryDay:
             stays=not self._rehearsals,
             out=out,
         )
-        day = OneDay(
+        day = DayRunner(
             settings, options, self._board, until_s=end_s, left_out=left_out, stop=self._stopped
         )
         code = day.run()
@@ -362,7 +362,7 @@ def _by_site(settings: Settings, left_out: dict[str, str]) -> dict[str, str]:
     }
 
 
-def _notices(board: Board) -> dict[str, Any]:
+def _notices(board: StatusRegistry) -> dict[str, Any]:
     return {"warnings": list(board.status.warnings), "left_out": dict(board.status.left_out)}
 
 

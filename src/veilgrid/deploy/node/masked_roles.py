@@ -5,7 +5,7 @@ from typing import Any, Final
 
 import msgspec
 
-from veilgrid.coordination.baselines import with_own_rule_choices
+from veilgrid.coordination.baselines import fix_rule_decisions
 from veilgrid.deploy.attested_roles import attested
 from veilgrid.deploy.node.role import (
     Work,
@@ -31,7 +31,7 @@ ROLES: Final = frozenset({"operator", "site", "validator", "worker"})
 
 def masked_work(settings: Settings, day: Day, base_mva: float) -> Work:
     """Return the work of this process on a masked day."""
-    day = with_own_rule_choices(day)
+    day = fix_rule_decisions(day)
     buses, limits = [str(site.name) for site in day.sites], Limits.of(day.network)
     check_membership(settings, buses, ROLES, is_flexible=bool(day.flexible))
     agreement = ledger_agreement(settings, day.name, buses, day.flexible)

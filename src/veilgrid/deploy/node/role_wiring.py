@@ -1,6 +1,6 @@
 """Selection of a process's work for one day, by the scheme of its deployment."""
 
-from veilgrid.deploy.node.intraday_replan import with_past
+from veilgrid.deploy.node.intraday_replan import fix_elapsed_intervals
 from veilgrid.deploy.node.masked_roles import masked_work
 from veilgrid.deploy.node.role import Work
 from veilgrid.deploy.node.sealed_roles import sealed_work
@@ -23,4 +23,6 @@ def work_of(settings: Settings) -> Work:
         return sealed_work(settings)
     scenario = open_scenario(settings.scenario)
     base_mva = scenario.network.base_mva
-    return masked_work(settings, with_past(settings, scenario.day(), base_mva), base_mva)
+    return masked_work(
+        settings, fix_elapsed_intervals(settings, scenario.day(), base_mva), base_mva
+    )

@@ -8,12 +8,12 @@ scenario and keeps only the part that its role needs.
 from collections.abc import Mapping
 from dataclasses import dataclass, replace
 
-from veilgrid.coordination.baselines import with_own_choices
+from veilgrid.coordination.baselines import fix_standalone_decisions
 from veilgrid.coordination.public.public_day import PublicDay, cost_alone, plans_alone
 from veilgrid.deploy.daily.calendar import source_intervals
 from veilgrid.deploy.day_files import register_horizons
 from veilgrid.deploy.member_data import open_member_data
-from veilgrid.deploy.node.intraday_replan import with_past
+from veilgrid.deploy.node.intraday_replan import fix_elapsed_intervals
 from veilgrid.deploy.settings import Settings
 from veilgrid.errors import ConfigError, Finding, InputError
 from veilgrid.grid.day import Day
@@ -24,7 +24,7 @@ from veilgrid.sealed.register_file import Registered, unfit
 
 
 @dataclass(frozen=True, slots=True)
-class Known:
+class SealedInputs:
     """The inputs of one process for a sealed day.
 
     Attributes
@@ -57,7 +57,7 @@ class Known:
         return self.registered.buses
 
 
-def known_of(settings: Settings) -> Known:
+def read_sealed_inputs(settings: Settings) -> SealedInputs:
     """Read the inputs that this process may see.
 
     Raises
@@ -69,12 +69,12 @@ def known_of(settings: Settings) -> Known:
     """
     if not settings.deployment.register:
         scenario = open_scenario(settings.scenario)
-        day = with_past(settings, scenario.day(), scenario.network.base_mva)
+        day = fix_elapsed_intervals(settings, scenario.day(), scenario.network.base_mva)
         return _select_inputs(settings, Registered.of(scenario), day)
     path = str(settings.register_path)
-    registered = _at_clock_times(settings, Registered.read(settings.register_octets(), path))
+    registered = _at_clock_times(settings, Registered.read(settings.read_public_parameters(), path))
     if settings.me.role != "site":
-        return Known(registered, {}, {}, {})
+        return SealedInputs(registered, {}, {}, {})
     if not settings.file.data:
         problem = (
             "is missing; it names the folder with the devices and loads of the process's sites"
@@ -89,7 +89,9 @@ def known_of(settings: Settings) -> Known:
     ]
     if findings:
         raise InputError(findings)
-    return _select_inputs(settings, registered, with_past(settings, day, registered.base_mva))
+    return _select_inputs(
+        settings, registered, fix_elapsed_intervals(settings, day, registered.base_mva)
+    )
 
 
 def _at_clock_times(settings: Settings, registered: Registered) -> Registered:
@@ -105,16 +107,16 @@ def _at_clock_times(settings: Settings, registered: Registered) -> Registered:
     return replace(registered, public=replace(registered.public, register=register))
 
 
-def _select_inputs(settings: Settings, registered: Registered, day: Day) -> Known:
+def _select_inputs(settings: Settings, registered: Registered, day: Day) -> SealedInputs:
     if settings.me.role != "site":
-        return Known(registered, {}, {}, {})
+        return SealedInputs(registered, {}, {}, {})
     buses = [bus for bus, name in enumerate(registered.buses) if name in settings.me.buses]
     sites = list(day.sites)
     for bus in buses:
-        sites[bus] = with_own_choices(day, sites[bus])
+        sites[bus] = fix_standalone_decisions(day, sites[bus])
     decided_day = replace(day, sites=tuple(sites))
     plans = plans_alone(decided_day)
-    return Known(
+    return SealedInputs(
         registered,
         {bus: sites[bus] for bus in buses},
         {bus: plans[bus] for bus in buses},

@@ -10,7 +10,7 @@ from typing import Any
 
 from nacl.signing import SigningKey, VerifyKey
 
-from veilgrid.coordination.public.float_bytes import doubles_in, octets_of
+from veilgrid.coordination.public.float_bytes import decode_doubles, octets_of
 from veilgrid.coordination.public.serialise import pack_public, pack_site
 from veilgrid.deploy.attestation import PolicyAssessor, quote_by
 from veilgrid.deploy.attested_roles import attested
@@ -28,7 +28,7 @@ from veilgrid.deploy.node.role import (
     session_of,
     with_ordering_engine,
 )
-from veilgrid.deploy.node.sealed_inputs import Known, known_of
+from veilgrid.deploy.node.sealed_inputs import SealedInputs, read_sealed_inputs
 from veilgrid.deploy.node.serve import Part
 from veilgrid.deploy.settings import Settings, parties_needed
 from veilgrid.ledger.day.client import LedgerAgreement
@@ -36,7 +36,7 @@ from veilgrid.ledger.day.messages import ClientRecord
 from veilgrid.ledger.day.replica import DayReplica
 from veilgrid.machine import Machine, NodeId
 from veilgrid.sealed import assembly, messages
-from veilgrid.sealed.attestation import Admitting, asked_of
+from veilgrid.sealed.attestation import AdmissionGate, attestation_peers
 from veilgrid.sealed.ledger.messages import (
     KEPT,
     LEDGER_JOURNAL,
@@ -48,9 +48,9 @@ from veilgrid.sealed.ledger.messages import (
 from veilgrid.sealed.ledger.payment_check import PayingOperator
 from veilgrid.sealed.ledger.roles import (
     RecordingSites,
+    ReportingParty,
     SealedOperator,
     SealedValidator,
-    TellingParty,
 )
 from veilgrid.sealed.messages import Agreement, Collected, DayEnded
 from veilgrid.sealed.party.four_parties import EliminationParty
@@ -73,7 +73,7 @@ def box_of(verify_key: bytes) -> bytes:
     return bytes(VerifyKey(verify_key).to_curve25519_public_key())
 
 
-def _sealed_agreement(settings: Settings, inputs: Known) -> Agreement:
+def _sealed_agreement(settings: Settings, inputs: SealedInputs) -> Agreement:
     """Return the membership of a sealed day, which is the same in every process's files."""
     keys = {entry.node: bytes.fromhex(entry.verify_key) for entry in settings.deployment.process}
     groups, parties = groups_of(settings), names_of(settings, "party")
@@ -94,7 +94,7 @@ def _sealed_agreement(settings: Settings, inputs: Known) -> Agreement:
 
 def sealed_work(settings: Settings) -> Work:
     """Return the work of this process on a sealed day."""
-    inputs = known_of(settings)
+    inputs = read_sealed_inputs(settings)
     check_membership(settings, inputs.buses, SEALED_ROLES, is_flexible=bool(inputs.public.flexible))
     agreement, ledger = _sealed_agreement(settings, inputs), _optional_ledger(settings, inputs)
     if settings.me.role == "operator":
@@ -115,7 +115,7 @@ def sealed_work(settings: Settings) -> Work:
     def build_unattested(records: Sequence[Any]) -> Machine:
         if not is_site:
             party = _build_party(settings, agreement, inputs, records)
-            return party if ledger is None else TellingParty(party, ledger)
+            return party if ledger is None else ReportingParty(party, ledger)
         site_records = [record for record in records if not isinstance(record, ClientRecord)]
         group = _build_sites(settings, agreement, inputs, site_records)
         if ledger is None:
@@ -149,18 +149,18 @@ def sealed_work(settings: Settings) -> Work:
     )
 
 
-def _site_plans(inputs: Known, outcome: SiteOutcome) -> list[dict[str, Any]]:
+def _site_plans(inputs: SealedInputs, outcome: SiteOutcome) -> list[dict[str, Any]]:
     """Return the plan of each local site, with its price in currency/MWh if it took part."""
     base_mva, plans = inputs.registered.base_mva, []
     for bus, site in inputs.sites.items():
         is_planned = bus in outcome.setpoints
-        x = doubles_in(outcome.setpoints[bus]) if is_planned else site.uncontrolled
+        x = decode_doubles(outcome.setpoints[bus]) if is_planned else site.uncontrolled
         payment, alone = outcome.payments.get(bus), inputs.costs_alone[bus]
         plans.append(planned(site, x, base_mva, payment=payment, cost_alone=alone))
         is_excluded = str(bus) in outcome.public["excluded"]
         plans[-1]["fallback"] = is_excluded or outcome.public["status"] == "iteration_limit"
         if is_planned:
-            price = doubles_in(outcome.price_p[bus]) / (inputs.hours * base_mva)
+            price = decode_doubles(outcome.price_p[bus]) / (inputs.hours * base_mva)
             plans[-1]["price"] = [round(float(value), 6) for value in price]
     return plans
 
@@ -176,7 +176,7 @@ def _record_types(*, is_site: bool, is_recorded: bool) -> Any:
     return RECORDED_SITE_RECORDS if is_recorded else SiteRecord
 
 
-def _optional_ledger(settings: Settings, inputs: Known) -> LedgerAgreement | None:
+def _optional_ledger(settings: Settings, inputs: SealedInputs) -> LedgerAgreement | None:
     """Return the membership of a sealed day's ledger; None if the deployment has none."""
     if not names_of(settings, "validator"):
         return None
@@ -190,8 +190,10 @@ def _with_ledger_evidence(settings: Settings, machine: Machine, ledger: LedgerAg
 
 def _with_peer_admission(settings: Settings, machine: Machine) -> Machine:
     """Wrap a party or site so that it accepts messages only from attested peers."""
-    peers = asked_of(settings.node, _verify_keys(settings, "party"), _verify_keys(settings, "site"))
-    return Admitting(
+    peers = attestation_peers(
+        settings.node, _verify_keys(settings, "party"), _verify_keys(settings, "site")
+    )
+    return AdmissionGate(
         machine,
         settings.node,
         peers,
@@ -211,7 +213,7 @@ def _timeout_ns(settings: Settings) -> int:
 
 
 def _build_party(
-    settings: Settings, agreement: Agreement, inputs: Known, records: Sequence[Any]
+    settings: Settings, agreement: Agreement, inputs: SealedInputs, records: Sequence[Any]
 ) -> TaskRunner:
     signer = settings.signer()
     arguments = assembly.PartyArguments(
@@ -230,7 +232,7 @@ def _build_party(
 
 
 def _build_sites(
-    settings: Settings, agreement: Agreement, inputs: Known, records: Sequence[Any]
+    settings: Settings, agreement: Agreement, inputs: SealedInputs, records: Sequence[Any]
 ) -> SiteGroup:
     signer = settings.signer()
     arguments = assembly.SiteArguments(
@@ -245,7 +247,7 @@ def _build_sites(
 
 
 def _operator_work(
-    settings: Settings, inputs: Known, agreement: Agreement, ledger: LedgerAgreement | None
+    settings: Settings, inputs: SealedInputs, agreement: Agreement, ledger: LedgerAgreement | None
 ) -> Work:
     """Return the work of the operator, which receives all payments and proposes the record."""
     signer, me = settings.signer(), settings.node
@@ -292,7 +294,7 @@ def _operator_work(
     return Work(part, plan=plan, buses=inputs.buses)
 
 
-def _validator_work(settings: Settings, inputs: Known, agreement: Agreement) -> Work:
+def _validator_work(settings: Settings, inputs: SealedInputs, agreement: Agreement) -> Work:
     """Return the work of a validator of a sealed day's ledger."""
     ledger = ledger_agreement(settings, inputs.day, inputs.buses, inputs.public.flexible)
     signer, me, exports = settings.signer(), settings.node, list[bytes]()

@@ -12,7 +12,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, Final
 
-from veilgrid.deploy.node.health import Board, State
+from veilgrid.deploy.node.health import State, StatusRegistry
 from veilgrid.deploy.settings import Settings
 from veilgrid.errors import OtherRun, RunAborted, Unreachable
 from veilgrid.machine import Machine
@@ -20,9 +20,9 @@ from veilgrid.runtime.audit_log import AuditLog
 from veilgrid.runtime.codec import Codec
 from veilgrid.runtime.journal import Journal
 from veilgrid.runtime.link import Run
-from veilgrid.runtime.node import NodeProcess, alarm, spare_collections
+from veilgrid.runtime.node import NodeProcess, alarm, freeze_garbage_collector
 from veilgrid.runtime.transport import CLOCK_DIFFERENCE_S
-from veilgrid.sealed.attestation import Admitting
+from veilgrid.sealed.attestation import AdmissionGate
 
 _POLL_S: Final = 0.1
 _WATCH_S: Final = 0.5
@@ -84,7 +84,7 @@ class Part:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Manners:
+class ServeOptions:
     """The timeouts of a process, and the receivers of its messages, outcomes and status.
 
     Attributes
@@ -116,7 +116,7 @@ class Manners:
     stays: bool
     tell: Callable[[str, bool], None]
     on_outcome: Callable[[Any], None]
-    board: Board
+    board: StatusRegistry
     until_s: float = math.inf
     grace_s: float = math.inf
     left_out: frozenset[str] = frozenset()
@@ -140,7 +140,7 @@ def journal_path(settings: Settings, day: str) -> Path:
     return settings.journal_path.parent / f"{slug}.journal"
 
 
-async def serve(settings: Settings, part: Part, options: Manners) -> tuple[bool, bool]:
+async def serve(settings: Settings, part: Part, options: ServeOptions) -> tuple[bool, bool]:
     """Run one process until it is stopped or has finished its part.
 
     Returns
@@ -201,7 +201,7 @@ async def serve(settings: Settings, part: Part, options: Manners) -> tuple[bool,
             node_process.build()
             if is_over:
                 on_outcome(next(filter(part.is_end, records)))
-            spare_collections()
+            freeze_garbage_collector()
             verb = "resumes" if node_process.record_count else "begins"
             options.tell(f"{part.what} {verb}", False)
             if not progress.is_ended:
@@ -314,7 +314,12 @@ async def _wait_for(event: asyncio.Event) -> None:
 
 
 async def _connect(
-    settings: Settings, part: Part, options: Manners, node_process: NodeProcess, *, is_over: bool
+    settings: Settings,
+    part: Part,
+    options: ServeOptions,
+    node_process: NodeProcess,
+    *,
+    is_over: bool,
 ) -> None:
     """Listen, and wait for all peers at the first start, or for a quorum after a restart."""
     peers = tuple(peer for peer in settings.peers(part.peers) if peer.node not in options.left_out)
@@ -399,7 +404,11 @@ class PeerWatch:
     """
 
     def __init__(
-        self, settings: Settings, options: Manners, node_process: NodeProcess, progress: _Progress
+        self,
+        settings: Settings,
+        options: ServeOptions,
+        node_process: NodeProcess,
+        progress: _Progress,
     ) -> None:
         self._settings, self._options = settings, options
         self._node_process, self._progress = node_process, progress
@@ -461,7 +470,7 @@ class PeerWatch:
     def _check_evidence(self) -> None:
         """Report rejected evidence, and abort if too few parties remain to confirm a result."""
         machine = self._progress.machine
-        if not isinstance(machine, Admitting) or self._progress.is_ended:
+        if not isinstance(machine, AdmissionGate) or self._progress.is_ended:
             return
         for node in machine.refused.keys() - self._refused:
             self._options.tell(f"evidence of {node} is rejected: {machine.refused[node]}", True)

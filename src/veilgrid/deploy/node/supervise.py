@@ -35,7 +35,7 @@ def results_folder(folder: Path) -> Path:
     return figures if is_committee and not plans.exists() else plans
 
 
-def nodes_here(folder: Path) -> list[Path]:
+def local_node_files(folder: Path) -> list[Path]:
     """Return the settings files of the processes whose keys are in this folder.
 
     Raises
@@ -78,7 +78,7 @@ def run_host(folder: Path, options: Sequence[str], log: Callable[[str], None]) -
     SetupError
         Files are missing or invalid. The error lists all of them, and no process has been started.
     """
-    files = nodes_here(folder)
+    files = local_node_files(folder)
     _check_all_files(files)
     signals: list[int] = []
     for number in (signal.SIGTERM, signal.SIGINT, signal.SIGHUP):

@@ -28,7 +28,7 @@ from veilgrid.files import PRIVATE_FILE, PRIVATE_FOLDER, write_file
 from veilgrid.machine import Effect, NodeId, Send
 from veilgrid.mpc.session.coordinator import CommitteeReport
 from veilgrid.secret import SystemRandomness
-from veilgrid.tables.reader import Notes, several
+from veilgrid.tables.reader import Notes, format_names
 
 _POLL_S: Final = 2.0
 _RETRY_S: Final = 600.0
@@ -340,8 +340,8 @@ def _keep_billed_readings(closed: Bill, result: OpenedResult, notes: Notes) -> O
     excess_kwh = sum(member.received - member.supplied for member in totals) / MICRO
     notes.remark(
         "correction",
-        f"lacks the readings of {several(absent)}, so only members with changed readings have new "
-        f"totals; the shared energy received differs from that supplied by {excess_kwh:+.3f} kWh",
+        f"lacks the readings of {format_names(absent)}, so only members with changed readings "
+        f"have new totals; the shared energy received differs from that supplied by {excess_kwh:+.3f} kWh",
         "a full correction follows when all members are online",
     )
     return OpenedResult(PeriodTotals(tuple(totals), reasons), proofs)
@@ -355,4 +355,4 @@ def _has_same_readings(old: Totals, new: Totals) -> bool:
 
 
 def _names(nodes: Iterable[str]) -> str:
-    return several(sorted(nodes))
+    return format_names(sorted(nodes))

@@ -24,7 +24,7 @@ from veilgrid.deploy.service.bill_messages import Account
 from veilgrid.deploy.settings import Settings
 from veilgrid.errors import Finding, InputError
 from veilgrid.scenario.discovery import File
-from veilgrid.tables.reader import Notes, meant, several
+from veilgrid.tables.reader import Notes, format_names, suggest_name
 
 SHARES: Final = "shares.csv"
 OTHERS: Final = "others"
@@ -57,9 +57,9 @@ def agreed_shares(
     buses = {account.bus for account in accounts.values()}
     for name in sorted(by_bus.keys() - buses - {OTHERS}):
         problem = f"{name} is not a member in this period, so the row is not used"
-        notes.remark(SHARES, problem, meant(name, buses - by_bus.keys()))
+        notes.remark(SHARES, problem, suggest_name(name, buses - by_bus.keys()))
     if OTHERS not in by_bus and (unlisted := sorted(buses - by_bus.keys())):
-        problem = f"has no row for {several(unlisted)}, whose share is therefore zero"
+        problem = f"has no row for {format_names(unlisted)}, whose share is therefore zero"
         notes.remark(SHARES, problem, f"add a row for each, or the row {OTHERS}")
     default = by_bus.get(OTHERS, 0.0)
     shares = {name: by_bus.get(account.bus, default) for name, account in accounts.items()}

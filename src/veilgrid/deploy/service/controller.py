@@ -35,7 +35,7 @@ from veilgrid.deploy.settings import Settings
 from veilgrid.files import PRIVATE_FILE, PRIVATE_FOLDER, write_file
 from veilgrid.forecast.profiles import HISTORY_DAYS
 from veilgrid.grid.network import Floats
-from veilgrid.tables.diagnostics import several
+from veilgrid.tables.diagnostics import format_names
 
 READING_AGE_MAX_S: Final = 15.0
 SUM_AGE_MAX_S: Final = 6.0
@@ -271,7 +271,7 @@ class Controller:
             ),
             ("forecast", typical, "today's bid is the typical day or a table, and not a forecast"),
         ):
-            self._status.set_warning(service, f"{several(buses)}: {problem}" if buses else "")
+            self._status.set_warning(service, f"{format_names(buses)}: {problem}" if buses else "")
 
     def _day_at(self, time_s: float) -> PlannedDay | None:
         return next((day for day in self._days.values() if day.start_s <= time_s < day.end_s), None)

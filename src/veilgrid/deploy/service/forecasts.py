@@ -22,7 +22,7 @@ from veilgrid.forecast.rolling import extend, relax_unreachable
 from veilgrid.grid.horizon import Horizon
 from veilgrid.grid.network import Floats
 from veilgrid.scenario.scenario import Scenario
-from veilgrid.tables.reader import several
+from veilgrid.tables.reader import format_names
 
 HISTORY: Final = "history"
 """The scenario folder, inside a member's own, whose tables hold earlier days."""
@@ -73,8 +73,9 @@ def forecast_bid(settings: Settings, scenario: Scenario, dated: Collection[str])
     lacking = [key for key in candidates if key not in known and key[0] != "load_q_mvar"]
     if names := [name for table, name in lacking if typical[table, name].any()]:
         warnings.append(
-            f"{several(names)}: the meter history of the last {HISTORY_DAYS} days is shorter than "
-            "one day, so the bid uses the typical day instead of a forecast (see docs/member.md)"
+            f"{format_names(names)}: the meter history of the last {HISTORY_DAYS} days is "
+            "shorter than one day, so the bid uses the typical day instead of a forecast "
+            "(see docs/member.md)"
         )
     if not known:
         return BidForecast(scenario, {}, warnings)

@@ -18,7 +18,7 @@ from veilgrid.mpc import Enrolled
 from veilgrid.mpc.session.member import CommitteeMember
 from veilgrid.mpc.session.messages import Outcome
 from veilgrid.secret import SystemRandomness
-from veilgrid.tables.diagnostics import several
+from veilgrid.tables.diagnostics import format_names
 
 _LIVE_INTAKE_S: Final = 1.0
 _ROUND_TIMEOUT_S: Final = 10.0
@@ -48,7 +48,9 @@ class PartyService(JobHost):
         if outcome.kind != "finished":
             return []
         counted, rejected, values = (outcome.result[k] for k in ("counted", "rejected", "values"))
-        problem = f"{several(rejected)} sent values beyond member_power_max_kw, which do not count"
+        problem = (
+            f"{format_names(rejected)} sent values beyond member_power_max_kw, which do not count"
+        )
         service = ENVELOPES if job.is_envelope else DAY_SUMS if job.plan else LIVE_SUMS
         self.status.set_warning(service, problem if rejected else "")
         if values is None:

@@ -20,7 +20,7 @@ from veilgrid.control.policy import (
 )
 from veilgrid.deploy.daily.bulletin import Bulletin
 from veilgrid.deploy.daily.store import load_record
-from veilgrid.deploy.day_files import forecast_errors_in
+from veilgrid.deploy.day_files import read_forecast_errors
 from veilgrid.deploy.devices.mqtt_topics import unique_labels
 from veilgrid.deploy.devices.site_signals import read_envelopes
 from veilgrid.deploy.service.directory import member_buses
@@ -132,7 +132,7 @@ def load_planned_day(settings: Settings, plan: Path, data: Path) -> PlannedDay:
         buses={labels[bus]: bus for bus in buses},
         members=member_buses(settings.deployment, settings.me.node, buses),
     )
-    errors, terms = forecast_errors_in(data), site_terms(scenario, model_day)
+    errors, terms = read_forecast_errors(data), site_terms(scenario, model_day)
     exact = np.zeros((HISTORY_DAYS, horizon.interval_count))
     bulletin = load_record(settings, plan.stem, Bulletin)
     limit_mw = np.inf if bulletin is None else np.array(bulletin.inputs.limit_mw)

@@ -21,11 +21,11 @@ import numpy as np
 
 from veilgrid.coordination.baselines import central
 from veilgrid.coordination.coordinator import ExchangeState, Metric
-from veilgrid.coordination.loop import Ask, LocalSites
+from veilgrid.coordination.loop import LocalSites, SubproblemKind
 from veilgrid.coordination.neighbour.scheme import NeighbourSettings, plan_neighbour
 from veilgrid.coordination.optimality_gap import certify
 from veilgrid.coordination.outcome import Coordination, Progress, ProgressSink, RunStatus
-from veilgrid.coordination.public.float_bytes import doubles_in, octets_of
+from veilgrid.coordination.public.float_bytes import decode_doubles, octets_of
 from veilgrid.coordination.site_step import SiteAnswer
 from veilgrid.errors import RunAborted
 from veilgrid.grid.day import Day
@@ -118,8 +118,8 @@ def decode_plan(day: Day, plan: SignedPlan, outcome: Coordination) -> Coordinati
             np.clip(np.frombuffer(part, dtype="<i8") * QUANTUM, site.lower, site.upper)
             for site, part in zip(day.sites, plan.setpoints, strict=True)
         ],
-        price_p=doubles_in(plan.price_p).reshape(shape).copy(),
-        price_q=doubles_in(plan.price_q).reshape(shape).copy(),
+        price_p=decode_doubles(plan.price_p).reshape(shape).copy(),
+        price_q=decode_doubles(plan.price_q).reshape(shape).copy(),
     )
 
 
@@ -263,7 +263,7 @@ class RecordedSites(LocalSites):
         self._said: SiteAnswer | None = None
         self._entry: Progress | None = None
 
-    def answer(self, question: Ask, offer: ExchangeState, iteration: int) -> SiteAnswer:
+    def answer(self, question: SubproblemKind, offer: ExchangeState, iteration: int) -> SiteAnswer:
         """Record the previous iterate, then let all sites solve their subproblems."""
         solutions = super().answer(question, offer, iteration)
         self.take(solutions)

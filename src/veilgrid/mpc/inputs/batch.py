@@ -343,7 +343,7 @@ def bulk_intake(mpc: Engine, mailbox: Inputs, count_min: int = 1) -> Steps[BulkB
     if isinstance(mailbox, BulkMailbox) and isinstance(data, np.ndarray):
         valid = yield from _validate_new(mpc, mailbox, data, chosen)
     else:
-        valid = yield from _valid(mpc, mailbox.layout, data, chosen, mailbox.told)
+        valid = yield from _validate(mpc, mailbox.layout, data, chosen, mailbox.told)
     mailbox.told("computing")
     for row in np.flatnonzero(chosen & ~valid):
         flags[names[row]] = "invalid"
@@ -403,14 +403,16 @@ def _validate_new(mpc: Engine, mailbox: BulkMailbox, data: Words, chosen: Mask) 
         new = np.flatnonzero(chosen & (rows.known == UNCHECKED))
         valid: Mask = chosen & (rows.known == VALID)
         if len(new):
-            valid[new] = yield from _valid(mpc, mailbox.layout.of_rows(new), data[new], chosen[new])
+            valid[new] = yield from _validate(
+                mpc, mailbox.layout.of_rows(new), data[new], chosen[new]
+            )
     else:
-        valid = yield from _valid(mpc, mailbox.layout, data, chosen, mailbox.told)
+        valid = yield from _validate(mpc, mailbox.layout, data, chosen, mailbox.told)
     rows.found[chosen] = np.where(valid[chosen], VALID, INVALID)
     return valid
 
 
-def _valid(
+def _validate(
     mpc: Engine,
     layout: Layout,
     data: Words | Blockwise,

@@ -224,7 +224,7 @@ def _unsigned(message: Call | RoundVerdict) -> bytes:
     return msgspec.msgpack.encode(msgspec.structs.replace(message, signature=b""))
 
 
-def surely_faulty(
+def provably_faulty(
     members: Sequence[int], degree: int, accusations: Iterable[tuple[int, int]]
 ) -> set[int]:
     """Return the members that are provably faulty, if at most ``degree`` are [mpc 11.3].
@@ -258,8 +258,8 @@ def accusations_of(verdicts: Iterable[RoundVerdict], kinds: Sequence[str]) -> se
 def faults(exclusion: Exclusion) -> tuple[set[int], set[int]]:
     """Return the faulty members of a round, and those of them that provably cheated."""
     members, degree, verdicts = exclusion.members, exclusion.degree, exclusion.verdicts
-    faulty = surely_faulty(members, degree, accusations_of(verdicts, ("cheated", "silent")))
-    cheated = surely_faulty(members, degree, accusations_of(verdicts, ("cheated",)))
+    faulty = provably_faulty(members, degree, accusations_of(verdicts, ("cheated", "silent")))
+    cheated = provably_faulty(members, degree, accusations_of(verdicts, ("cheated",)))
     return faulty, cheated
 
 

@@ -29,9 +29,9 @@ from veilgrid.mpc.session.coordinator import (
 from veilgrid.mpc.session.member import CommitteeMember, digest_of_result
 from veilgrid.mpc.session.messages import MEMBERS_MIN, Call, Message, Outcome, Record, Terms
 from veilgrid.runtime.codec import Codec
+from veilgrid.runtime.supervisor.deployment import Deployment
 from veilgrid.runtime.supervisor.in_process import run_machines
 from veilgrid.runtime.supervisor.spec import ProcessResult, ProcessSpec
-from veilgrid.runtime.supervisor.supervisor import Deployment
 from veilgrid.secret import Randomness, Secret, SeededRandomness, SystemRandomness
 from veilgrid.signature import Signer, Signs
 

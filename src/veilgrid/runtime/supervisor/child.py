@@ -27,7 +27,7 @@ from veilgrid.runtime.driver import run_guarded
 from veilgrid.runtime.gc_tuning import tune
 from veilgrid.runtime.journal import Journal
 from veilgrid.runtime.link import LinkLimits
-from veilgrid.runtime.node import NodeProcess, alarm, spare_collections, until_fatal
+from veilgrid.runtime.node import NodeProcess, alarm, freeze_garbage_collector, until_fatal
 from veilgrid.runtime.supervisor.control import (
     CONNECT_TIMEOUT_S,
     LENGTH,
@@ -156,7 +156,7 @@ class _Process:
                         awaited = [NodeId(node) for node in directory.awaited]
                         await node_process.connected(CONNECT_TIMEOUT_S, awaited)
                         node_process.build()
-                        spare_collections()
+                        freeze_garbage_collector()
                         self._report(Ready())
                 case Go() if node_process.is_built:
                     break

@@ -15,7 +15,7 @@ from veilgrid.scenario.downloads.raw_table import RawTable
 from veilgrid.scenario.downloads.sources import TARIFF
 from veilgrid.scenario.downloads.time_columns import words_of
 from veilgrid.tables.cells import Line
-from veilgrid.tables.diagnostics import meant, several, shown
+from veilgrid.tables.diagnostics import format_names, quote_text, suggest_name
 from veilgrid.tables.reader import TOTALS, quantity
 from veilgrid.tables.units import stem_and_unit
 
@@ -95,7 +95,8 @@ def _selected_rows(raw: RawTable) -> list[Line]:
         cells = raw.cells(rows, position)
         rows = [row for row, cell in zip(rows, cells, strict=True) if cell in values]
         if not rows:
-            problem = f"has no row with {shown(values[0])}, only {several(dict.fromkeys(cells))}"
+            present = format_names(dict.fromkeys(cells))
+            problem = f"has no row with {quote_text(values[0])}, only {present}"
             raw.notes.fault(raw.column(position), problem, raw.advice("correct where"))
     for position, label in enumerate(raw.header):
         if raw.table == TARIFF and headers.AUCTION.search(words_of(label)):
@@ -110,7 +111,7 @@ def _without_other_commodities(raw: RawTable, rows: list[Line]) -> list[Line]:
         others = {cell for cell in set(cells) if cell.casefold() in headers.OTHER_COMMODITIES}
         if others:
             raw.notes.remark(
-                raw.column(position), f"has rows of {several(sorted(others))}, not read"
+                raw.column(position), f"has rows of {format_names(sorted(others))}, not read"
             )
             rows = [row for row, cell in zip(rows, cells, strict=True) if cell not in others]
     return rows
@@ -123,7 +124,7 @@ def _first_auction(raw: RawTable, rows: list[Line], position: int) -> list[Line]
         first[time] = min(auction, first.get(time, auction))
     others = [(time, auction) for time, auction in pairs if auction != first[time]]
     if others:
-        problem = f"lists several auctions; the first, {shown(first[others[0][0]])}, is used"
+        problem = f"lists several auctions; the first, {quote_text(first[others[0][0]])}, is used"
         setting = f'where = {{ "{raw.header[position]}" = "{others[0][1]}" }}'
         raw.notes.remark(raw.column(position), problem, raw.advice(f"for another, write {setting}"))
     return [row for row, (time, auction) in zip(rows, pairs, strict=True) if auction == first[time]]
@@ -145,7 +146,7 @@ def _price_parts(raw: RawTable, rows: list[Line]) -> list[Part]:
         return [Part(rows)]
     chosen = headers.price_columns(labels, raw.finder.wanted.currency)
     if not chosen:
-        problem = f"has several columns that may be the price: {several(labels.values())}"
+        problem = f"has several columns that may be the price: {format_names(labels.values())}"
         setting = f'write price = "{next(iter(labels.values()))}"'
         raw.notes.fault(f"{raw.file} row {raw.head}", problem, raw.advice(setting))
         return []
@@ -160,7 +161,9 @@ def _mapped_parts(raw: RawTable, rows: list[Line]) -> list[Part]:
     for name, entries in raw.source.columns.items():
         if name not in known:
             problem = f"has columns for {name}, but no bus or device of that name uses this table"
-            raw.notes.fault(raw.file, problem, meant(name, known) or raw.advice("correct columns"))
+            raw.notes.fault(
+                raw.file, problem, suggest_name(name, known) or raw.advice("correct columns")
+            )
             continue
         for entry in entries:
             is_negative = entry.startswith("-") and raw.find(entry, is_exact=True) is None
@@ -197,7 +200,7 @@ def _rows_by_name(raw: RawTable, rows: list[Line], needed: Sequence[str]) -> dic
         if not is_key or not {*names.values()} & {*(needed or names.values())}:
             continue
         if unknown := sorted(places.keys() - names.keys()):
-            problem = f"names {several(unknown)}, which the scenario does not have"
+            problem = f"names {format_names(unknown)}, which the scenario does not have"
             raw.notes.remark(raw.column(position), f"{problem}; these rows are not read")
         groups: dict[str, list[Line]] = {}
         for row, cell in zip(rows, cells, strict=True):
@@ -223,7 +226,7 @@ def _series_parts(
             first = next(iter(labels.values()), "...")
             is_long = is_identified or raw.keys
             setting = f'value = "{first}"' if is_long else f'columns = {{ "{name}" = "{first}" }}'
-            problem = f"does not say which column holds the values: {several(labels.values())}"
+            problem = f"does not say which column holds the values: {format_names(labels.values())}"
             raw.notes.fault(f"{raw.file} row {raw.head}", problem, raw.advice(f"write {setting}"))
         elif not raw.keys and not is_identified:
             columns = " + ".join(labels[position] for position in chosen)
@@ -253,7 +256,8 @@ def _by_register(
         if not import_labels or (is_identified and len(import_labels) == len(labels)):
             continue
         if others := [label for label in labels.values() if label not in import_labels]:
-            problem = f"also has {several(others)}; only {several(import_labels)} is read as load"
+            imported = format_names(import_labels)
+            problem = f"also has {format_names(others)}; only {imported} is read as load"
             raw.notes.remark(raw.column(position), problem)
         pairs = list(zip(rows, cells, strict=True))
         groups = [[row for row, cell in pairs if cell in import_labels]]
@@ -289,7 +293,7 @@ def _has_one_series(raw: RawTable, rows: Sequence[Line]) -> bool:
     for position in _distinguishing_columns(raw, rows)[:1]:
         values = list(dict.fromkeys(raw.cells(rows, position)))
         setting = f'write where = {{ "{raw.header[position]}" = "{values[0]}" }}'
-        problem = f"separates several series: {several(values)}"
+        problem = f"separates several series: {format_names(values)}"
         raw.notes.fault(raw.column(position), problem, raw.advice(setting))
         return False
     return True
@@ -303,7 +307,7 @@ def _term(raw: RawTable, rows: Sequence[Line], name: str, position: int, sign: f
             units = [cell for cell in dict.fromkeys(raw.cells(rows, other)) if cell]
             unit = headers.unit_in(f"({units[0]})") if units else ""
             if len(units) > 1 or (units and not unit):
-                problem = f"is {several(units)}; one unit of power, energy or price is needed"
+                problem = f"is {format_names(units)}; one unit of power, energy or price is needed"
                 raw.notes.fault(raw.column(other), problem, raw.advice("set where or unit"))
     codes, currency = (
         headers.currencies_in(raw.header[position]),
@@ -374,5 +378,5 @@ def _report_unused(raw: RawTable, labels: Mapping[int, str], chosen: Iterable[in
     unused = [label for position, label in labels.items() if position not in used]
     unused = [label for label in unused if not headers.IDENTIFIER.search(words_of(label))]
     if unused:
-        problem = f"has columns that are not read: {several(unused)}"
+        problem = f"has columns that are not read: {format_names(unused)}"
         raw.notes.remark(f"{raw.file} row {raw.head}", problem)

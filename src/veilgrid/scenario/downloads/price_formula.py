@@ -6,7 +6,7 @@ from dataclasses import dataclass
 from typing import Any, Final
 
 from veilgrid.grid.network import Floats
-from veilgrid.tables.diagnostics import Notes, meant
+from veilgrid.tables.diagnostics import Notes, suggest_name
 from veilgrid.tables.reader import quantity
 from veilgrid.tables.units import factor, unit_of
 
@@ -45,7 +45,7 @@ def read_formula(
         location = f"{where}.{key}" if isinstance(raw, dict) else where
         if key not in FORMULA_KEYS:
             notes.fault(
-                location, "is unknown", meant(key, FORMULA_KEYS) or f"for example {EXAMPLE}"
+                location, "is unknown", suggest_name(key, FORMULA_KEYS) or f"for example {EXAMPLE}"
             )
             continue
         try:

@@ -11,9 +11,9 @@ from veilgrid.scenario.downloads import time_columns
 from veilgrid.scenario.downloads.sources import Source, section_header
 from veilgrid.scenario.settings import FILE as SETTINGS_FILE
 from veilgrid.tables.cells import HEAD_ROWS, Line, Sheet
-from veilgrid.tables.diagnostics import Notes, meant, several, shown
-from veilgrid.tables.encoding import folded
-from veilgrid.tables.reader import Finder, quantity
+from veilgrid.tables.diagnostics import Notes, format_names, quote_text, suggest_name
+from veilgrid.tables.encoding import fold_name
+from veilgrid.tables.reader import HeaderMatcher, quantity
 
 _SAMPLE_ROWS: Final = 30
 _SERIAL_DATE: Final = re.compile(r"4\d{4}[.,]\d+")
@@ -36,7 +36,13 @@ class RawTable:
     """
 
     def __init__(
-        self, file: str, table: str, sheet: Sheet, source: Source, finder: Finder, notes: Notes
+        self,
+        file: str,
+        table: str,
+        sheet: Sheet,
+        source: Source,
+        finder: HeaderMatcher,
+        notes: Notes,
     ) -> None:
         self.file, self.table, self.separator = file, table, sheet.separator
         self.source, self.finder, self.notes = source, finder, notes
@@ -113,16 +119,18 @@ class RawTable:
         stated = time_columns.zone_of_file(self.titles, self.header, self.body)
         if stated is None or not roles:
             return None
-        self.notes.remark(self.file, f"says {shown(stated[1])}, so its times are in {stated[0]}")
+        self.notes.remark(
+            self.file, f"says {quote_text(stated[1])}, so its times are in {stated[0]}"
+        )
         return stated[0]
 
     def find(self, label: str, *, is_exact: bool = False) -> int | None:
         """Return the position of the only column whose header is ``label`` or begins with it."""
-        short = folded(label)
+        short = fold_name(label)
         tests = (
             lambda cell: cell == label,
-            lambda cell: folded(cell) == short,
-            lambda cell: bool(short) and folded(cell).startswith(short),
+            lambda cell: fold_name(cell) == short,
+            lambda cell: bool(short) and fold_name(cell).startswith(short),
         )
         for test in tests[: 1 if is_exact else None]:
             matching = [at for at, cell in enumerate(self.header) if test(cell)]
@@ -134,8 +142,12 @@ class RawTable:
         """Return the position of a column that the setting ``key`` names, or report its absence."""
         at = self.find(label)
         if at is None:
-            problem = f"has no single column {shown(label)}, which {key} in {SETTINGS_FILE} names"
-            advice = meant(label, self.header) or f"its columns are {several(self.header)}"
+            problem = (
+                f"has no single column {quote_text(label)}, which {key} in {SETTINGS_FILE} names"
+            )
+            advice = (
+                suggest_name(label, self.header) or f"its columns are {format_names(self.header)}"
+            )
             self.notes.fault(f"{self.file} row {self.head}", problem, advice)
         return at
 

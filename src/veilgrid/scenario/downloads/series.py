@@ -12,8 +12,8 @@ from veilgrid.scenario.downloads.sources import TARIFF
 from veilgrid.scenario.downloads.time_columns import on_clock, words_of
 from veilgrid.scenario.resample import RowAlignment, Timing, align_rows
 from veilgrid.tables.cells import Sheet
-from veilgrid.tables.encoding import folded
-from veilgrid.tables.reader import Finder, Notes, Table, Wanted, table_of
+from veilgrid.tables.encoding import fold_name
+from veilgrid.tables.reader import HeaderMatcher, Notes, Table, TableSchema, table_of
 
 _UNUSED = "unused column "
 """Prefix of the names that hide columns which have already been accounted for."""
@@ -60,7 +60,7 @@ def read_part(
     is_dated = bool(roles.keys() - {"interval"})
 
     def interpret(hours: float, notes: Notes) -> Table | None:
-        finder = Finder(replace(schema, hours=hours))
+        finder = HeaderMatcher(replace(schema, hours=hours))
         at = len(raw.titles)
         table = table_of(raw.file, sheet, finder, notes, header_at=at, is_dated=is_dated)
         if table is None:
@@ -110,7 +110,7 @@ def _term_titles(part: Part) -> list[str]:
 
 def _canonical(
     raw: RawTable, part: Part, times: dict[int, str]
-) -> tuple[Sheet, Wanted, dict[str, str]]:
+) -> tuple[Sheet, TableSchema, dict[str, str]]:
     """Return a part with canonical headers, its schema, and the original headers of its series."""
     schema = raw.finder.wanted
     header = [times.get(at, label) for at, label in enumerate(raw.header)]
@@ -137,7 +137,7 @@ def _canonical(
     else:
         rows = [raw.units, *rows] if raw.units else rows
         for at, title in times.items():
-            if folded(title) not in folded(raw.header[at]) and words_of(raw.header[at]):
+            if fold_name(title) not in fold_name(raw.header[at]) and words_of(raw.header[at]):
                 raw.notes.remark(raw.column(at), f"is read as {title}")
     for at in range(len(header)):
         if at in unused and header[at] not in labels:
@@ -145,7 +145,7 @@ def _canonical(
     return Sheet("", raw.separator, [*raw.titles, (raw.head, header), *rows]), schema, labels
 
 
-def _has_units(raw: RawTable, part: Part, schema: Wanted) -> bool:
+def _has_units(raw: RawTable, part: Part, schema: TableSchema) -> bool:
     """Report powers whose unit is given neither by the file nor by its name nor by the settings."""
     if not schema.unit or "/" in schema.unit or "*" in raw.finder.wanted.written:
         return True

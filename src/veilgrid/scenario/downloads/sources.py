@@ -10,7 +10,7 @@ from typing import Any, Final
 from veilgrid.scenario.downloads.price_formula import PriceFormula, read_formula
 from veilgrid.scenario.downloads.time_columns import zone_named
 from veilgrid.scenario.settings import FILE, SECTIONS
-from veilgrid.tables.diagnostics import Notes, meant
+from veilgrid.tables.diagnostics import Notes, suggest_name
 from veilgrid.tables.encoding import plain
 from veilgrid.tables.units import stem_and_unit, unit_of
 
@@ -89,7 +89,9 @@ def read_sources(
     for name, entries in settings.get(SECTIONS, {}).items():
         where = f"{FILE} section {name}"
         if name not in known:
-            notes.fault(where, "is unknown", meant(name, known) or f"known: {', '.join(known)}")
+            notes.fault(
+                where, "is unknown", suggest_name(name, known) or f"known: {', '.join(known)}"
+            )
         elif known[name] == TARIFF and len(entries) > 1:
             notes.fault(where, "is listed more than once", "keep one of them")
         else:
@@ -108,7 +110,7 @@ def _read_source(
         where = f"{section}, key {key}"
         if key not in keys:
             advice = f"known keys: {', '.join(keys)}; general settings go above the first section"
-            notes.fault(where, "is unknown", meant(key, keys) or advice)
+            notes.fault(where, "is unknown", suggest_name(key, keys) or advice)
         elif key in ("buy", "sell"):
             values[key] = read_formula(where, value, settings, notes)
         else:

@@ -10,7 +10,7 @@ from zoneinfo import ZoneInfo, ZoneInfoNotFoundError
 from veilgrid.grid.horizon import Horizon
 from veilgrid.scenario.timestamps import times_of
 from veilgrid.tables.cells import Line
-from veilgrid.tables.encoding import folded
+from veilgrid.tables.encoding import fold_name
 
 ROW_COLUMNS: Final[tuple[str, ...]] = ("interval", "date", "time", "end")
 """The roles that a time column can have."""
@@ -29,7 +29,9 @@ ALIASES: Final = {
     "end": ("end time", "to", "until", "valid to", "ende", "bis", "datum bis", "date bis"),
 }
 """Common names of those columns. Others are recognised by their cells."""
-_ROLE_OF: Final = {folded(name): role for role, names in ALIASES.items() for name in (role, *names)}
+_ROLE_OF: Final = {
+    fold_name(name): role for role, names in ALIASES.items() for name in (role, *names)
+}
 _START: Final = re.compile(
     r"\b(start\w*|begin\w*|from|von|van|od|anfang|ab|d[ée]but|mtu|alku\w*)\b"
 )
@@ -124,7 +126,7 @@ def find_time_columns(
 def _role(label: str, cells: Sequence[str], *, is_first: bool) -> str:
     words = words_of(label)
     bare = re.sub(r"[(\[].*|\b(utc|gmt|local)\b.*", "", label.replace("_", " "), flags=re.I)
-    role_by_name = _ROLE_OF.get(folded(label)) or _ROLE_OF.get(folded(bare), "")
+    role_by_name = _ROLE_OF.get(fold_name(label)) or _ROLE_OF.get(fold_name(bare), "")
     if label in ("interval", "end") or 2 * sum(map(is_time, cells)) <= len(cells):
         return role_by_name if cells or label in ROW_COLUMNS or is_first else ""
     is_numeric = all(cell.isdigit() for cell in cells)
@@ -210,7 +212,7 @@ def zone_of_file(
     texts = [" ".join(cells) for _, cells in titles]
     texts = [text for text in texts if _ZONE_LABEL.search(text)]
     for position, label in enumerate(header):
-        if folded(label) in ("timezone", "tz", "zeitzone"):
+        if fold_name(label) in ("timezone", "tz", "zeitzone"):
             texts += [cells[position] for _, cells in sample[:1] if position < len(cells)]
     return next(((zone, text) for text in texts if (zone := zone_named(text))), None)
 

@@ -12,7 +12,16 @@ from veilgrid.grid.windows import MINUTES_A_DAY, Window, windows_in
 from veilgrid.scenario.partial import PartialScenario
 from veilgrid.scenario.resample import ROW_COLUMNS
 from veilgrid.scenario.timestamps import times_of
-from veilgrid.tables.reader import Notes, Row, Table, csv_text, figure, meant, several, shown
+from veilgrid.tables.reader import (
+    Notes,
+    Row,
+    Table,
+    csv_text,
+    figure,
+    format_names,
+    quote_text,
+    suggest_name,
+)
 
 COP_FILE: Final = "cop.csv"
 
@@ -100,7 +109,7 @@ def read_cops(reading: PartialScenario) -> dict[str, Floats]:
         if column in pumps and rows[column].cells.get("cop"):
             reading.notes.remark(location, "replaces the constant cop of devices.csv")
         elif column not in (*pumps, *ROW_COLUMNS):
-            advice = meant(column, pumps) or "name each column after a heat_pump"
+            advice = suggest_name(column, pumps) or "name each column after a heat_pump"
             reading.notes.fault(location, f"devices.csv has no heat_pump {column}", advice)
     present = [name for name in pumps if name in table.header]
     values = reading.values(table, present, _cop_problem)
@@ -143,11 +152,11 @@ def _report_inverter(
     if members and members[0].name in unstated:
         problem = f"inverter {name} is taken as the hybrid inverter of "
         advice = f"column inverter says which devices are behind it, or {OWN_INVERTER}"
-        notes.remark(location, problem + several(device.name for device in members), advice)
+        notes.remark(location, problem + format_names(device.name for device in members), advice)
     elif not members and unstated:
         problem = f"inverter {name} supplies only reactive power and does not limit "
-        advice = f"write {shown(name)} or {OWN_INVERTER} in their column inverter"
-        notes.remark(location, problem + several(unstated), advice)
+        advice = f"write {quote_text(name)} or {OWN_INVERTER} in their column inverter"
+        notes.remark(location, problem + format_names(unstated), advice)
 
 
 def _report_cut_window(location: str, device: Any, horizon: Horizon, notes: Notes) -> None:

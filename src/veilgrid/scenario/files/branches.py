@@ -18,11 +18,11 @@ from veilgrid.tables.reader import (
     Notes,
     Row,
     Table,
-    check_strangers,
+    check_unknown_columns,
     csv_text,
     figure,
-    meant,
     number,
+    suggest_name,
 )
 
 BRANCH_COLUMNS = ("from_bus", "to_bus", "r_pu", "x_pu", "rating_mva", "b_pu", "ratio")
@@ -46,7 +46,7 @@ def read_branches(reading: PartialScenario) -> None:
         notes.remark(table.file, problem, "add r_ohm and x_ohm, or type and length_km")
     if not is_ideal and not _has_impedances(table, notes):
         return
-    check_strangers(table, known_columns, notes)
+    check_unknown_columns(table, known_columns, notes)
     known = None if reading.buses is None else {str(bus.name) for bus in reading.buses}
     for column in ("from_bus", "to_bus"):
         normalise_spellings(table, column, known or (), notes)
@@ -59,7 +59,7 @@ def read_branches(reading: PartialScenario) -> None:
         is_valid = True
         for column, end in zip(("from_bus", "to_bus"), ends, strict=True):
             if known is not None and end not in known:
-                advice = meant(end, known) if end else ""
+                advice = suggest_name(end, known) if end else ""
                 problem = f"bus {end} is not in buses.csv" if end else "is empty"
                 notes.fault(table.at(row.line, column), problem, advice)
                 is_valid = False
@@ -91,7 +91,9 @@ def _has_impedances(table: Table, notes: Notes) -> bool:
         return True
     absent = [column for column in ("r_pu", "x_pu") if column not in table.header]
     for column in absent:
-        suggestion = meant(column, [name for name in table.header if name not in BRANCH_COLUMNS])
+        suggestion = suggest_name(
+            column, [name for name in table.header if name not in BRANCH_COLUMNS]
+        )
         advice = suggestion.replace("did you mean", "is it written as column")
         location = f"{table.file} row {table.head}, column {column}"
         notes.fault(
@@ -153,7 +155,7 @@ def _branch_parameters(
     if name:
         kind = LINE_TYPES.get(name)
         if kind is None:
-            advice = meant(name, (*LINE_TYPES, *TRANSFORMER_TYPES)) or "give r_ohm and x_ohm"
+            advice = suggest_name(name, (*LINE_TYPES, *TRANSFORMER_TYPES)) or "give r_ohm and x_ohm"
             notes.fault(table.at(row.line, "type"), f"is {name!r}, no such type is known", advice)
     values = DEFAULTS | ({"r_pu": 0.0, "x_pu": 0.0} if is_ideal else {})
     for symbol, per_km in (("r", "r_ohm_per_km"), ("x", "x_ohm_per_km"), ("b", "c_nf_per_km")):

@@ -8,12 +8,12 @@ from veilgrid.tables.aliases import BUS_WORDS, normalise_spellings
 from veilgrid.tables.reader import (
     Row,
     Table,
-    check_strangers,
+    check_unknown_columns,
     csv_text,
     figure,
-    meant,
     number,
-    shown,
+    quote_text,
+    suggest_name,
 )
 
 LIMITS = ("voltage_min_pu", "voltage_max_pu")
@@ -34,7 +34,7 @@ def read_buses(reading: PartialScenario, *, has_network: bool = True) -> None:
     table, notes = reading.table("buses.csv", required, ("kind", *OPTIONAL_COLUMNS)), reading.notes
     if table is None:
         return
-    check_strangers(table, ("bus", "kind", *OPTIONAL_COLUMNS), notes)
+    check_unknown_columns(table, ("bus", "kind", *OPTIONAL_COLUMNS), notes)
     if "kind" in table.header:
         normalise_spellings(table, "kind", BUS_KINDS, notes, BUS_WORDS)
     buses: list[Bus] = []
@@ -55,8 +55,8 @@ def read_buses(reading: PartialScenario, *, has_network: bool = True) -> None:
                 Bus(name=BusId(name), kind=kind, **_read_optional_values(reading, table, row))
             )
         if kind not in BUS_KINDS:
-            advice = meant(kind, BUS_KINDS) or f"one of {', '.join(BUS_KINDS)}"
-            problem = f"is {shown(row.cells.written('kind'))}, not a kind of bus"
+            advice = suggest_name(kind, BUS_KINDS) or f"one of {', '.join(BUS_KINDS)}"
+            problem = f"is {quote_text(row.cells.written('kind'))}, not a kind of bus"
             notes.fault(table.at(row.line, "kind"), problem, advice)
     if not table.rows:
         notes.fault(table.file, "lists no bus")
@@ -103,7 +103,7 @@ def _check_slack(reading: PartialScenario, table: Table, first_line: dict[str, i
     marked = [row for row in table.rows if row.cells["kind"] == "slack"]
     if slack is not None and table.rows and slack not in first_line:
         location = f"{SETTINGS_FILE} key slack_bus"
-        notes.fault(location, f"bus {slack} is not in buses.csv", meant(slack, first_line))
+        notes.fault(location, f"bus {slack} is not in buses.csv", suggest_name(slack, first_line))
     if len(marked) > 1:
         lines = " and ".join(str(row.line) for row in marked)
         notes.fault(table.file, f"rows {lines} are of kind slack, one substation is needed")

@@ -14,7 +14,15 @@ from veilgrid.scenario.partial import PartialScenario
 from veilgrid.scenario.plausibility import HARD_CURRENCIES, POWER_PER_KV
 from veilgrid.scenario.resample import ROW_COLUMNS
 from veilgrid.tables.aliases import normalise_spellings
-from veilgrid.tables.reader import Table, check_strangers, csv_text, figure, meant, number, several
+from veilgrid.tables.reader import (
+    Table,
+    check_unknown_columns,
+    csv_text,
+    figure,
+    format_names,
+    number,
+    suggest_name,
+)
 
 FILE = "contracts.csv"
 PRICES = ("buy", "sell", "import_fee", "export_fee")
@@ -40,7 +48,7 @@ def read_contracts(reading: PartialScenario) -> tuple[Contract, ...]:
     fields: dict[str, dict[str, Any]] = {}
     table = reading.table(FILE, CONTRACT_COLUMNS[:1], (*CONTRACT_COLUMNS[1:], *WIRING_COLUMNS))
     if table is not None:
-        check_strangers(table, (*CONTRACT_COLUMNS, *WIRING_COLUMNS), reading.notes)
+        check_unknown_columns(table, (*CONTRACT_COLUMNS, *WIRING_COLUMNS), reading.notes)
         known = [str(bus.name) for bus in reading.buses or ()]
         normalise_spellings(table, "bus", known, reading.notes)
         _read_rows(reading, table, fields)
@@ -99,7 +107,7 @@ def _check_units(reading: PartialScenario, fields: dict[str, dict[str, Any]]) ->
         small = [bus for bus, price in highest.items() if 0.0 < price < threshold]
         if small:
             problem = (
-                f"is never above {highest[small[0]]:g} {currency}/M{unit} for {several(small)}"
+                f"is never above {highest[small[0]]:g} {currency}/M{unit} for {format_names(small)}"
             )
             notes.remark(
                 f"{FILE} column {column}", problem, f"prices are per M{unit}, not per k{unit}"
@@ -119,7 +127,7 @@ def _is_known(reading: PartialScenario, location: str, bus: str) -> bool:
     if known is None or bus in known:
         return True
     problem = f"bus {bus} is not in buses.csv" if bus else "is empty"
-    reading.notes.fault(location, problem, meant(bus, known) if bus else "")
+    reading.notes.fault(location, problem, suggest_name(bus, known) if bus else "")
     return False
 
 
@@ -186,7 +194,7 @@ def _report_phase_limits(reading: PartialScenario, fields: dict[str, dict[str, A
         and not {*WIRING_COLUMNS} & contract_fields.keys()
     ]
     if derived:
-        problem = f"a third of it is taken as the limit of each phase for {several(derived)}"
+        problem = f"a third of it is taken as the limit of each phase for {format_names(derived)}"
         advice = "column fuse_a states the fuse of each phase"
         reading.notes.remark(f"{FILE} column import_max_mw", problem, advice)
 

@@ -29,12 +29,12 @@ from veilgrid.tables.reader import (
     Notes,
     Row,
     Table,
-    check_strangers,
+    check_unknown_columns,
     csv_text,
     figure,
-    meant,
     number,
-    shown,
+    quote_text,
+    suggest_name,
 )
 from veilgrid.tables.units import in_kilo
 
@@ -116,7 +116,9 @@ def read_device_rows(reading: PartialScenario) -> None:
     charges = charge_columns(table, known_columns, notes)
     # A column that only resembles a rule column, such as charger_type, is not an error.
     rules = [column for column in RULE_COLUMNS if column in table.header]
-    check_strangers(table, (*DEVICE_COLUMNS, *FURTHER_DEVICE_COLUMNS, *rules, *charges), notes)
+    check_unknown_columns(
+        table, (*DEVICE_COLUMNS, *FURTHER_DEVICE_COLUMNS, *rules, *charges), notes
+    )
     normalise_spellings(table, "kind", DEVICE_KINDS, notes, DEVICE_WORDS)
     known = None if reading.buses is None else {str(bus.name) for bus in reading.buses}
     normalise_spellings(table, "bus", known or (), notes)
@@ -133,10 +135,10 @@ def read_device_rows(reading: PartialScenario) -> None:
             notes.fault(table.at(row.line, "device"), problem)
         if known is not None and bus not in known:
             problem = f"bus {bus} is not in buses.csv" if bus else "is empty"
-            notes.fault(table.at(row.line, "bus"), problem, meant(bus, known) if bus else "")
+            notes.fault(table.at(row.line, "bus"), problem, suggest_name(bus, known) if bus else "")
         if kind not in DEVICE_KINDS:
-            advice = meant(kind, DEVICE_KINDS) or f"one of {', '.join(DEVICE_KINDS)}"
-            problem = f"is {shown(row.cells.written('kind'))}, not a kind of device"
+            advice = suggest_name(kind, DEVICE_KINDS) or f"one of {', '.join(DEVICE_KINDS)}"
+            problem = f"is {quote_text(row.cells.written('kind'))}, not a kind of device"
             notes.fault(table.at(row.line, "kind"), problem, advice)
             continue
         values = _device_values(table, row, kind, needed, reading)
@@ -163,7 +165,7 @@ def _parse_cell(
     value_type = int if value_type == int | None else value_type
     if value_type is bool:
         flag = YES_OR_NO.get(text.lower())
-        return bool(flag), "" if flag is not None else f"is {shown(text)}", "1 = yes, 0 = no"
+        return bool(flag), "" if flag is not None else f"is {quote_text(text)}", "1 = yes, 0 = no"
     if value_type is int and ":" in text:
         interval = 0 if horizon is None else interval_at(text, horizon, after)
         advice = "write a time such as 18:00; a number without a colon counts intervals, not hours"
@@ -196,7 +198,7 @@ def _device_values(
             written = row.cells.written(column)
             values[column] = read_phase(written) if column == "phase" else written
             if values[column] is None:
-                notes.fault(location, f"is {shown(written)}", PHASE_ADVICE)
+                notes.fault(location, f"is {quote_text(written)}", PHASE_ADVICE)
                 del values[column]
             continue
         after = values.get("window_start", -1) + 1

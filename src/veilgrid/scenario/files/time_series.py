@@ -18,13 +18,13 @@ from veilgrid.tables.reader import (
     TOTALS,
     Notes,
     Table,
-    check_strangers,
+    check_unknown_columns,
     csv_text,
     figure,
-    meant,
     quantity,
+    suggest_name,
 )
-from veilgrid.tables.units import shown_power
+from veilgrid.tables.units import format_power
 
 LOAD_UNITS: Final = {"load_p_mw.csv": "MW", "load_q_mvar.csv": "Mvar"}
 
@@ -54,7 +54,7 @@ def read_loads(reading: PartialScenario, file: str) -> Floats | None:
 
 def _not_negative_load(value: float) -> str:
     return (
-        "" if value >= 0.0 else f"is {shown_power(value)}, a load is >= 0 and feed-in is a device"
+        "" if value >= 0.0 else f"is {format_power(value)}, a load is >= 0 and feed-in is a device"
     )
 
 
@@ -83,7 +83,9 @@ def _check_columns(
                 f'add it there, or write ignore = ["{column}"] under {section} in scenario.toml'
             )
             notes.fault(
-                location, f"{entity} {column} is not in {listed}", meant(column, absent) or advice
+                location,
+                f"{entity} {column} is not in {listed}",
+                suggest_name(column, absent) or advice,
             )
         else:
             notes.remark(location, "is not read: it holds no numbers")
@@ -145,7 +147,7 @@ def read_tariff(reading: PartialScenario) -> tuple[Floats, Floats] | None:
     table = reading.by_interval(TARIFF, (), required=required, optional=("sell",))
     if table is None:
         return None
-    check_strangers(table, (*ROW_COLUMNS, "buy", "sell"), notes)
+    check_unknown_columns(table, (*ROW_COLUMNS, "buy", "sell"), notes)
     values = reading.values(table, [name for name in ("buy", "sell") if name in table.header])
     if values is None:
         return None

@@ -6,7 +6,7 @@ from typing import Any
 import numpy as np
 
 from veilgrid.scenario.importers._circuit import all_elements, value
-from veilgrid.tables.reader import Notes, several
+from veilgrid.tables.reader import Notes, format_names
 
 OLD_PIECES = "piecewise_linear_cost"
 """A table of pandapower 1.x that cannot be converted.
@@ -74,9 +74,9 @@ def read_costs(net: Any, default_cost: float | None, notes: Notes) -> CostTable:
                     piecewise.append(name)
     unused += [f"{OLD_PIECES} {index}" for index, _ in all_elements(net, f"_{OLD_PIECES}")]
     if unused:
-        notes.remark("costs", f"{several(unused)}: not taken over")
+        notes.remark("costs", f"{format_names(unused)}: not taken over")
     if piecewise:
-        problem = f"{several(piecewise)}: one mean price instead of several pieces"
+        problem = f"{format_names(piecewise)}: one mean price instead of several pieces"
         notes.remark("table pwl_cost", problem, "set cost_linear and cost_quadratic")
     return costs
 

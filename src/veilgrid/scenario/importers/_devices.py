@@ -12,7 +12,7 @@ from veilgrid.grid.network import BusId, Floats
 from veilgrid.scenario.importers._circuit import active_elements, label, value
 from veilgrid.scenario.importers._costs import CostTable, MarginalCost
 from veilgrid.scenario.importers._network import ImportedNetwork, is_slack
-from veilgrid.tables.reader import Notes, several
+from veilgrid.tables.reader import Notes, format_names
 
 Profiles = Mapping[tuple[str, str], Mapping[int, Floats]]
 
@@ -102,7 +102,7 @@ class Elements:
                 devices += build(_Element(table, index, row, bus), costs)
         devices += self._add_residual_power()
         for (table, problem), names in self.warnings.items():
-            self.notes.remark(f"table {table}", f"{several(names)}: {problem}")
+            self.notes.remark(f"table {table}", f"{format_names(names)}: {problem}")
         return devices
 
     def _add_residual_power(self) -> list[Device]:

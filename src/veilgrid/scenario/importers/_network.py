@@ -20,7 +20,7 @@ from veilgrid.scenario.importers._circuit import (
     value,
 )
 from veilgrid.tables.encoding import plain
-from veilgrid.tables.reader import Notes, several
+from veilgrid.tables.reader import Notes, format_names
 
 UNSUPPORTED = ("dcline", "line_dc", "load_dc", "source_dc", "vsc", "svc", "ssc", "tcsc")
 
@@ -99,7 +99,7 @@ def import_networks(net: Any, notes: Notes) -> list[ImportedNetwork]:
         listed = [label(table, index, row) for index, row in active_elements(net, table)]
         if listed:
             advice = "replace it by loads and generators, or take it out of service"
-            notes.fault(f"table {table}", f"{several(listed)}: not supported", advice)
+            notes.fault(f"table {table}", f"{format_names(listed)}: not supported", advice)
     _check_tables(net, notes)
     sources = _sources(net, notes)
     circuit = None if notes.findings else solve_circuit(net, notes)
@@ -123,7 +123,7 @@ def import_networks(net: Any, notes: Notes) -> list[ImportedNetwork]:
         bus for bus in net.bus.index.tolist() if circuit.node_of.get(int(bus), -1) not in reached
     ]
     if lost:
-        notes.remark("table bus", f"bus {several(lost)}: not energised, left out")
+        notes.remark("table bus", f"bus {format_names(lost)}: not energised, left out")
     return [_network(net, circuit, part, shunts) for part in parts]
 
 
@@ -223,7 +223,9 @@ def _combine_branches(group: list[PiBranch], notes: Notes) -> PiBranch:
     names = tuple(name for link in group for name in link.names)
     if len({round(link.shift_degree, 6) % 360.0 for link in group}) > 1:
         advice = "transformers side by side need the same vector group"
-        notes.fault(names[0], f"{several(names)} are parallel, their phase shifts differ", advice)
+        notes.fault(
+            names[0], f"{format_names(names)} are parallel, their phase shifts differ", advice
+        )
     total_admittance = sum(link.series for link in group)
     transfer_admittance = sum(link.series / link.ratio for link in group)
     is_even = len({link.ratio for link in group}) == 1
@@ -237,7 +239,9 @@ def _combine_branches(group: list[PiBranch], notes: Notes) -> PiBranch:
             rating, (link.rating_mva - circulating_mva) * abs(total_admittance / link.series)
         )
     if rating <= 0.0:
-        problem = f"{several(names)} are parallel, the current between them exceeds their rating"
+        problem = (
+            f"{format_names(names)} are parallel, the current between them exceeds their rating"
+        )
         notes.fault(names[0], problem, "set them to tap positions that fit")
     return replace(
         group[0],

@@ -11,7 +11,7 @@ from veilgrid.grid.network import Branch, BusId, Network
 from veilgrid.grid.site import ALL_PHASES, PHASES
 from veilgrid.scenario.importers._circuit import active_elements, value
 from veilgrid.scenario.scenario import Scenario
-from veilgrid.tables.reader import Notes, several
+from veilgrid.tables.reader import Notes, format_names
 
 
 def with_phases(
@@ -74,7 +74,7 @@ def _with_zero_sequence(
     groups = {str(row.get("vector_group")) for _, row in active_elements(net, "trafo")}
     others = sorted(group for group in groups if not group.startswith(("Dyn", "None", "nan")))
     if others:
-        notes.remark("table trafo", f"vector group {several(others)} is modelled as Dyn")
+        notes.remark("table trafo", f"vector group {format_names(others)} is modelled as Dyn")
     counts = Counter(ends for ends, _ in ratios)
     known = {ends: ratio for ends, ratio in ratios if counts[ends] == 1 and abs(ratio) > 0.0}
 

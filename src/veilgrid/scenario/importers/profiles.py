@@ -10,14 +10,14 @@ import numpy as np
 from veilgrid.errors import ScenarioError
 from veilgrid.grid.horizon import Horizon
 from veilgrid.grid.network import Floats
-from veilgrid.scenario.discovery import File, found_files
+from veilgrid.scenario.discovery import File, match_files
 from veilgrid.scenario.importers._circuit import active_elements, value
 from veilgrid.scenario.importers._devices import Profiles
 from veilgrid.scenario.partial import PartialScenario
 from veilgrid.scenario.resample import COUNTED_MINUTES, ROW_COLUMNS
 from veilgrid.scenario.time_axis import horizon_of
 from veilgrid.scenario.timestamps import times_of
-from veilgrid.tables.diagnostics import Notes, meant
+from veilgrid.tables.diagnostics import Notes, suggest_name
 from veilgrid.tables.reader import Table, number
 
 FILES: Final = {
@@ -61,7 +61,7 @@ def read_profiles(
         If the tables are invalid. All validation errors are listed.
     """
     notes = Notes()
-    tables = found_files(files, tuple(FILES), notes)
+    tables = match_files(files, tuple(FILES), notes)
     if not tables and len(files) == 1:
         ((name, data),) = files.items()
         tables = {ANY: File(name, data, "MW")}
@@ -148,7 +148,7 @@ def _read_table(
     for column in table.header:
         if column not in columns and column not in ROW_COLUMNS:
             location = f"{table.file} row {table.head}, column {column}"
-            reading.notes.fault(location, "is no element of the net", meant(column, columns))
+            reading.notes.fault(location, "is no element of the net", suggest_name(column, columns))
     present = [name for name in columns if name in table.header]
     values = reading.values(table, present)
     if values is not None:

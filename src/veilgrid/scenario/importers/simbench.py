@@ -20,7 +20,7 @@ from veilgrid.scenario.importers.pandapower import (
     optional_package,
 )
 from veilgrid.scenario.scenario import Scenario
-from veilgrid.tables.reader import meant
+from veilgrid.tables.reader import suggest_name
 
 MINUTES = 15
 TIME_ZONE = "Europe/Berlin"
@@ -63,7 +63,7 @@ def open_simbench(code: str) -> SimbenchGrid:
     simbench = optional_package("simbench")
     codes = simbench.collect_all_simbench_codes()
     if code not in codes:
-        advice = meant(code, codes) or "a code looks like 1-MV-rural--2-sw"
+        advice = suggest_name(code, codes) or "a code looks like 1-MV-rural--2-sw"
         raise ScenarioError([Finding(f"SimBench code {code}", "is unknown", advice)])
     with warnings.catch_warnings():
         warnings.simplefilter("ignore")  # simbench and pandapower warn about each other.

@@ -13,8 +13,8 @@ from veilgrid.sealed.iteration.dual import COMPARED_BOUND
 from veilgrid.sealed.iteration.past_states import (
     PastStates,
     Submissions,
+    fixed_point_penalties,
     inverse_penalties,
-    penalty_steps,
     scale_elements,
     site_prices,
 )
@@ -84,7 +84,7 @@ def _target_move(
 ) -> Shares:
     """Return the penalty times the move of the target ``state - price / penalty``, scale 2**64."""
     now, before = priced[iteration].register, priced[iteration - 1].register
-    penalties = penalty_steps(now, past.sent.buses)
+    penalties = fixed_point_penalties(now, past.sent.buses)
     ratio = np.broadcast_to(_FACTOR * before.softness / now.softness, penalties.shape)
     state_move = scale_elements(mpc, past.state(iteration) - past.state(iteration - 1), penalties)
     previous_price = scale_elements(mpc, prices[iteration - 1], ratio.astype(np.int64))

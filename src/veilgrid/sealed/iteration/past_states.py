@@ -37,7 +37,7 @@ def inverse_penalties(params: Register, buses: Sequence[int]) -> Floats:
     return np.asarray(by_bus[:, :, np.newaxis] * params.unit * params.softness)
 
 
-def penalty_steps(params: Register, buses: Sequence[int]) -> Integers:
+def fixed_point_penalties(params: Register, buses: Sequence[int]) -> Integers:
     """Return penalties in price units per per-unit, scale 2**30, (part, site, interval)."""
     inverses = inverse_penalties(params, buses)
     return factors(np.divide(1.0, inverses, out=np.zeros_like(inverses), where=inverses > 0.0))
@@ -128,7 +128,7 @@ def step_square(
 ) -> Steps[dict[str, Any]]:
     """Reveal the squared length of an iteration's step, summed over all sites."""
     step = PastStates(mpc, sent).step(iteration)
-    square = yield from _products(mpc, penalty_steps(register, sent.buses), [step])
+    square = yield from _products(mpc, fixed_point_penalties(register, sent.buses), [step])
     return {"square": (yield from mpc.open(square))[0] / 2.0**PRODUCT_BITS}
 
 
@@ -139,7 +139,7 @@ def mixing_products(
 
     These belong to the last ``new_count`` iterations of the window.
     """
-    past, penalties = PastStates(mpc, sent), penalty_steps(register, sent.buses)
+    past, penalties = PastStates(mpc, sent), fixed_point_penalties(register, sent.buses)
     images = [past.image(k) for k in window]
     steps = [image - past.point(k) for k, image in zip(window, images, strict=True)]
     hops = [later - earlier for earlier, later in pairwise(images)]

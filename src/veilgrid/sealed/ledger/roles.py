@@ -69,7 +69,7 @@ _UNRECORDED: Final = "sealed unrecorded"
 _RECORD_TIMEOUT_FACTOR: Final = 4
 
 
-class TellingParty:
+class ReportingParty:
     """A party that reports the result of its day to the operator and the validators."""
 
     def __init__(self, party: TaskRunner, agreement: LedgerAgreement) -> None:

@@ -15,7 +15,7 @@ from typing import Any, Final
 import numpy as np
 
 from veilgrid.grid.lindistflow import Correction, Limits
-from veilgrid.grid.loss_margins import STEP_PU, carried_over
+from veilgrid.grid.loss_margins import STEP_PU, extrapolate_error
 from veilgrid.grid.network import Floats
 
 REPLANS_MAX: Final = 6
@@ -75,7 +75,7 @@ def narrowed(
             location, limit = (int(bus), int(interval)), float(by_bus[int(bus)])
             margin = 2.0 * limit * STEP_PU - sign * (planned_limit - limit * limit)
             drop = np.array(slack - (planned_limit + sign * before[side][location]))
-            error = float(carried_over(np.array(difference), drop, slack - limit * limit))
+            error = float(extrapolate_error(np.array(difference), drop, slack - limit * limit))
             parts[side][location] = max(
                 parts[side][location], sign * error + ROUNDING_ERROR + margin
             )

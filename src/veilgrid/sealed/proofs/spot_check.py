@@ -33,8 +33,8 @@ from veilgrid.sealed.iteration.inputs import BID, accept_inputs, check_ranges, c
 from veilgrid.sealed.iteration.past_states import (
     PastStates,
     Submissions,
+    fixed_point_penalties,
     inverse_penalties,
-    penalty_steps,
     scale_elements,
     site_prices,
 )
@@ -217,7 +217,7 @@ def _prices(
         )
         distance = past.state(iteration.number - 1) - planned[proof]
         pull = scale_elements(
-            mpc, distance, _RATIO_SCALE * penalty_steps(iteration.register, buses)
+            mpc, distance, _RATIO_SCALE * fixed_point_penalties(iteration.register, buses)
         )
         marginal.append(scale_elements(mpc, offered[proof], weights.astype(np.int64)) - pull)
     shift = FACTOR_BITS + _RATIO_SCALE.bit_length() - 1
@@ -391,7 +391,7 @@ def marginal_prices(
         The demands of the answers, from :func:`fixed_point_demands`.
     """
     offered = _price_factors(before, now, buses) * price / now.unit * 2.0**POWER_BITS
-    penalty_term = penalty_steps(now, buses) / _ONE * (power_steps(point) - demand)
+    penalty_term = fixed_point_penalties(now, buses) / _ONE * (power_steps(point) - demand)
     return np.asarray(np.rint(offered - penalty_term) / 2.0**POWER_BITS * now.unit)
 
 

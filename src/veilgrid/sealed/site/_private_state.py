@@ -13,7 +13,7 @@ from typing import NamedTuple
 import numpy as np
 from scipy import sparse
 
-from veilgrid.coordination.public.float_bytes import doubles_in, octets_of
+from veilgrid.coordination.public.float_bytes import decode_doubles, octets_of
 from veilgrid.coordination.public.public_parameters import (
     POWER_BITS,
     PRICE_ACCEPTED_MAX,
@@ -142,7 +142,7 @@ class LocalSites:
 
     def restore(self, data: bytes) -> bool:
         """Resume from the result of :meth:`pack`; return whether it belongs to these sites."""
-        values, shape = doubles_in(data), (4, *self.price_p.shape)
+        values, shape = decode_doubles(data), (4, *self.price_p.shape)
         if values.size != np.prod(shape):
             return False
         targets, (price_p, price_q) = np.split(values.reshape(shape).copy(), 2)

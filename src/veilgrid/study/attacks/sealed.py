@@ -9,7 +9,7 @@ from veilgrid.study.attacks.sealed_adversaries import (
     LIES,
     AttackedRun,
     default_bus,
-    play,
+    run_with_adversary,
     run_with_lie,
     silent_from,
 )
@@ -82,7 +82,9 @@ def _run_with_lie(setting: AttackSetting, lie: str) -> AttackResult:
 def _run_with_deviation(setting: AttackSetting, **deviation: Any) -> AttackedRun:
     """Run the day under its initial limits, not the tightened ones of the honest plan."""
     day, count = setting.day, setting.party_count
-    return play(day, Limits.of(day.network), setting.randomness, party_count=count, **deviation)
+    return run_with_adversary(
+        day, Limits.of(day.network), setting.randomness, party_count=count, **deviation
+    )
 
 
 def _gain(setting: AttackSetting, run: AttackedRun, plan: Coordination) -> float:

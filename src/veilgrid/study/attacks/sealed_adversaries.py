@@ -138,7 +138,7 @@ class AttackedRun:
     attempt_count: int = 1
 
 
-def play(
+def run_with_adversary(
     day: Day,
     limits: Limits,
     randomness: Randomness,
@@ -244,7 +244,10 @@ def run_with_lie(
     day: Day, limits: Limits, randomness: Randomness, bus: int, lie: str, party_count: int = 3
 ) -> AttackedRun:
     """Run a day in which one site tells one of :data:`LIES`."""
-    site, run = day.sites[bus], partial(play, day, limits, randomness, party_count=party_count)
+    site, run = (
+        day.sites[bus],
+        partial(run_with_adversary, day, limits, randomness, party_count=party_count),
+    )
     if lie == "load":
         return run(pretended={bus: understate_load(site)})
     if lie == "cost":

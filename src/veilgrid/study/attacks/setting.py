@@ -12,7 +12,7 @@ from veilgrid.grid.day import Day
 from veilgrid.grid.lindistflow import Limits
 from veilgrid.plan.day_plan import DayPlan
 from veilgrid.plan.infeasibility import Obstacle, obstacles
-from veilgrid.plan.settlement import MICRO, Settlement, settle, settle_told
+from veilgrid.plan.settlement import MICRO, Settlement, settle, settle_with_payments
 from veilgrid.secret import Randomness
 
 PARTY_COUNT: Final = 4
@@ -134,7 +134,7 @@ class AttackSetting:
         target = certify(day, limits, plan.setpoints, plan.price_p, plan.price_q).target
         prices = target.price_p, target.price_q
         if plan.payments is not None:
-            settled = settle_told(day, *plans, *prices, plan.payments, plan.rent)
+            settled = settle_with_payments(day, *plans, *prices, plan.payments, plan.rent)
         else:
             settled = settle(day, *plans, *prices, float(target.rent.sum()))
         return self.honest_account - settled.accounts[self.site].cost / MICRO

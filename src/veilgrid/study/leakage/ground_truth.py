@@ -18,7 +18,7 @@ from veilgrid.grid.network import Floats, Integers
 from veilgrid.mpc.field.fields import PRIME_FIELD, decode
 from veilgrid.mpc.shamir import open_shares
 from veilgrid.sealed.iteration.inputs import client_of
-from veilgrid.sealed.iteration.past_states import PRODUCT_BITS, penalty_steps
+from veilgrid.sealed.iteration.past_states import PRODUCT_BITS, fixed_point_penalties
 from veilgrid.sealed.iteration.program import AMOUNT_BITS
 from veilgrid.sealed.proofs.bid import parts_of
 from veilgrid.sealed.schedule import TaskSchedule
@@ -49,7 +49,7 @@ class FinalDemands(NamedTuple):
     exchange_cost: float | None
 
 
-def is_unmet(views: RecordedViews) -> bool:
+def is_infeasible(views: RecordedViews) -> bool:
     """Return whether the day ended as infeasible."""
     return getattr(views.coordination, "status", None) is RunStatus.INFEASIBLE
 
@@ -61,7 +61,7 @@ def last_task(views: RecordedViews, kind: str) -> int:
 
 def final_demands(day: Day, views: RecordedViews) -> FinalDemands:
     """Return the sites' true demands and costs at the end of a recorded day."""
-    if is_unmet(views):
+    if is_infeasible(views):
         return _demands_from_answers(day, views)
     setpoints, opened = views.coordination.setpoints, getattr(views.coordination, "opened", {})
     cost = [site.cost(x) for site, x in zip(day.sites, setpoints, strict=True)]
@@ -105,7 +105,7 @@ def step_squares(views: RecordedViews, bus: int) -> dict[int, float]:
             point[:] = reconstruct_input(views, number, name)[:length]
         elif "products" in opened[number] and name in views.names(number):
             step = reconstruct_input(views, number, name)[-length:] - point
-            weighted = penalty_steps(schedule.register, [bus]).ravel() * step
+            weighted = fixed_point_penalties(schedule.register, [bus]).ravel() * step
             squares[number] = float(weighted @ step) / 2.0**PRODUCT_BITS
         schedule.advance(opened[number])
     return squares
@@ -119,7 +119,7 @@ def _default_setpoints(day: Day, views: RecordedViews) -> list[Floats]:
     return setpoints
 
 
-def relieved(day: Day, views: RecordedViews) -> RecordedViews:
+def with_relieving_plans(day: Day, views: RecordedViews) -> RecordedViews:
     """Return the views of an infeasible day, with the plans that its sites finally proved.
 
     These plans relieve the limits most. The prices are those of the last states.
@@ -166,9 +166,9 @@ __all__ = [
     "FinalDemands",
     "demands_of",
     "final_demands",
-    "is_unmet",
+    "is_infeasible",
     "last_task",
     "proved_setpoints",
     "reconstruct_input",
-    "relieved",
+    "with_relieving_plans",
 ]

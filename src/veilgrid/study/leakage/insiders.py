@@ -62,7 +62,7 @@ class RecordingGroup(DeviantGroup):
         return super()._submit(vectors, name)
 
 
-def between(register: Register, attacker: int, guess: Floats, at: int) -> Change:
+def make_price_probe(register: Register, attacker: int, guess: Floats, at: int) -> Change:
     """Return a lie that puts the substation's price between the tariffs, in one iteration.
 
     Parameters
@@ -88,7 +88,7 @@ def between(register: Register, attacker: int, guess: Floats, at: int) -> Change
     return lie
 
 
-def play_up_to(
+def run_until_iteration(
     day: Day, limits: Limits, randomness: Randomness, lies: Mapping[int, Change], at: int
 ) -> RecordingGroup:
     """Run a day up to the prices of an iteration, and return its group of sites."""
@@ -134,8 +134,8 @@ def attack_total(
     """
     register, interval_count = PublicDay.of(day, limits).register, day.interval_count
     mean = np.full(interval_count, sum(float(other.load_p.mean()) for other in day.sites))
-    lies = {attacker: between(register, attacker, mean, at)} if is_lying else {}
-    group = play_up_to(day, limits, randomness, lies, at)
+    lies = {attacker: make_price_probe(register, attacker, mean, at)} if is_lying else {}
+    group = run_until_iteration(day, limits, randomness, lies, at)
     if at not in group.schedule.bindings or attacker not in group._mine.own:
         return []
     register, site_state = group.schedule.registers[at], group._mine
@@ -238,4 +238,10 @@ def _subtract_seeds(
     return values
 
 
-__all__ = ["attack_dispute", "attack_stolen", "attack_total", "between", "play_up_to"]
+__all__ = [
+    "attack_dispute",
+    "attack_stolen",
+    "attack_total",
+    "make_price_probe",
+    "run_until_iteration",
+]

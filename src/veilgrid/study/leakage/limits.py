@@ -15,7 +15,7 @@ from veilgrid.grid.day import Day
 from veilgrid.grid.lindistflow import Limits, flows
 from veilgrid.grid.network import Floats
 from veilgrid.sealed.iteration.network_step import UNMET_BITS
-from veilgrid.study.leakage.ground_truth import is_unmet
+from veilgrid.study.leakage.ground_truth import is_infeasible
 from veilgrid.study.leakage.revealed_values import (
     OTHERS,
     PUBLIC,
@@ -42,7 +42,7 @@ def attack_limits(day: Day, views: RecordedViews, site: int) -> AttackRows:
     ----------
     day, views, site
         The day, its recorded views and the target. For an infeasible day, the views are those of
-        :func:`.ground_truth.relieved`.
+        :func:`.ground_truth.with_relieving_plans`.
 
     Returns
     -------
@@ -50,7 +50,7 @@ def attack_limits(day: Day, views: RecordedViews, site: int) -> AttackRows:
         The results of the roles that should learn nothing, and of the controls.
     """
     demands = day.demands(views.coordination.setpoints)
-    if is_unmet(views):
+    if is_infeasible(views):
         rounded, exact = unmet_equations(views, demands)
         names = "published constraint violations", AMOUNTS
     else:

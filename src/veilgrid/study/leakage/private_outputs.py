@@ -22,7 +22,7 @@ from veilgrid.study.leakage.score import (
     Target,
     best,
     cross_predict,
-    is_told_by_half,
+    is_self_predictable,
     score_against_baseline,
 )
 from veilgrid.study.leakage.views import RecordedViews
@@ -128,7 +128,7 @@ def attack_padded(
             "the padded output taken as the value": opened,
             "the padded output minus the known part of the pad": left,
         }
-        if len(output.truth) >= FITTED_MIN and not is_told_by_half(output.truth):
+        if len(output.truth) >= FITTED_MIN and not is_self_predictable(output.truth):
             method = "least squares on both, fitted to half of the truth"
             guesses[method] = cross_predict([opened, left], output.truth)
         rows.append(

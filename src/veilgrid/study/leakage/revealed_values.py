@@ -16,13 +16,18 @@ from veilgrid.grid.lindistflow import Limits, charging_injection, flows
 from veilgrid.grid.network import Floats
 from veilgrid.sealed.iteration.active_set import AT_HIGH, AT_LOW, FREE
 from veilgrid.sealed.proofs.loss_margins import narrowed
-from veilgrid.study.leakage.ground_truth import demands_of, final_demands, is_unmet, step_squares
+from veilgrid.study.leakage.ground_truth import (
+    demands_of,
+    final_demands,
+    is_infeasible,
+    step_squares,
+)
 from veilgrid.study.leakage.score import (
     Recovered,
     Target,
     best,
     cross_predict,
-    is_told_by_half,
+    is_self_predictable,
     score_against_baseline,
 )
 from veilgrid.study.leakage.views import RecordedViews
@@ -89,7 +94,7 @@ def attack_opened(
     """
     recovered, controls = list[Recovered](), list[Recovered]()
     # On an infeasible day, binding constraints reveal nothing about the final demands.
-    for attack in (_attack_voltages,) if is_unmet(views) else (_attack_rows, _attack_voltages):
+    for attack in (_attack_voltages,) if is_infeasible(views) else (_attack_rows, _attack_voltages):
         rows, extra_controls = attack(day, views, site)
         recovered, controls = recovered + rows, controls + extra_controls
     rows, extra_controls = _attack_products(views, site)
@@ -405,7 +410,7 @@ def _attack_products(views: RecordedViews, site: int) -> tuple[list[Recovered], 
         score_against_baseline(target, OPERATOR, wide, f"{method}, by registered ranges"),
     ]
     columns = [even, np.log(np.maximum(even, 1e-12))]
-    if not is_told_by_half(truth):
+    if not is_self_predictable(truth):
         method = "least squares on the sums, half known"
         rows.append(score_against_baseline(target, PUBLIC, cross_predict(columns, truth), method))
     others = score_against_baseline(
@@ -432,7 +437,7 @@ def attack_signs(day: Day, views: RecordedViews, site: int) -> list[Recovered]:
     truth = final_demands(day, views).demand_p[site] * day.network.base_mva
     target = Target("net demand", 0, "", np.arange(count), truth, "MW", 1.0)
     varying = [part for part in columns.values() if np.ptp(part) > 0.0]
-    guess = np.zeros_like(truth) if is_told_by_half(truth) else cross_predict(varying, truth)
+    guess = np.zeros_like(truth) if is_self_predictable(truth) else cross_predict(varying, truth)
     round_count = sum(1 for output in views.opened if "stiffer" in output)
     method = (
         f"least squares on {round_count} rounds of signs, directions and constraints, fitted to "

@@ -124,7 +124,7 @@ def cross_predict(columns: Sequence[Floats], truth: Floats) -> Floats:
     return prediction
 
 
-def is_told_by_half(truth: Floats) -> bool:
+def is_self_predictable(truth: Floats) -> bool:
     """Return whether half of the truth predicts the other half, as it does for a constant."""
     size = max(float(np.max(np.abs(truth), initial=0.0)), 1e-3)
     return bool(np.max(np.abs(cross_predict([], truth) - truth), initial=0.0) <= EXACT * size)

@@ -27,7 +27,12 @@ from veilgrid.sealed.keys import Keys
 from veilgrid.sealed.proofs.bid import bid_of, parts_of
 from veilgrid.sealed.task_kinds import ANSWER, CERTIFICATE, INFEASIBILITY
 from veilgrid.secret import Randomness
-from veilgrid.study.leakage.ground_truth import final_demands, is_unmet, last_task, relieved
+from veilgrid.study.leakage.ground_truth import (
+    final_demands,
+    is_infeasible,
+    last_task,
+    with_relieving_plans,
+)
 from veilgrid.study.leakage.insiders import attack_dispute, attack_stolen, attack_total
 from veilgrid.study.leakage.limits import attack_limits
 from veilgrid.study.leakage.private_outputs import attack_padded, padded_elements
@@ -38,15 +43,15 @@ from veilgrid.study.leakage.score import (
     Target,
     best,
     cross_predict,
-    is_told_by_half,
+    is_self_predictable,
     powers_of,
     score_against_baseline,
 )
 from veilgrid.study.leakage.statistics import (
     FamilyResult,
-    tell_padded_apart,
-    tell_shares_apart,
-    tell_words_apart,
+    compare_padded_outputs,
+    compare_shares,
+    compare_transcripts,
 )
 from veilgrid.study.leakage.views import RecordedViews, record
 
@@ -90,10 +95,10 @@ def audit_sealed(
         A day with different secrets; ``None`` means the same day with less load.
     """
     views = record(day, limits, randomness)
-    if is_unmet(views):
-        views = relieved(day, views)
+    if is_infeasible(views):
+        views = with_relieving_plans(day, views)
     if other is None:
-        other = _other_secrets(day, LOAD_UNMET if is_unmet(views) else OTHER_LOAD)
+        other = _other_secrets(day, LOAD_UNMET if is_infeasible(views) else OTHER_LOAD)
     second = record(other, limits, randomness)
     targets = _targets(day, views, site)
     recovered: list[Recovered] = []
@@ -168,7 +173,7 @@ def _targets(day: Day, views: RecordedViews, site: int) -> list[Target]:
     targets = [target for target in targets if len(target.places)]
     if site in day.flexible:
         x = views.coordination.setpoints[site]
-        kind = INFEASIBILITY if is_unmet(views) else CERTIFICATE
+        kind = INFEASIBILITY if is_infeasible(views) else CERTIFICATE
         number = last_task(views, kind)
         places = powers_of(audited_site.spans, day.interval_count)
         proof = client_of(site, f"{kind} {number}")
@@ -207,7 +212,7 @@ def _attack_shares(
             "a share taken as the value": observations[0],
             "the input minus the expansion of the known seeds": observations[-1],
         }
-        if not is_told_by_half(target.truth):
+        if not is_self_predictable(target.truth):
             method = "least squares on shares, fitted to half of the truth"
             guesses[method] = cross_predict(observations, target.truth)
         rows = [
@@ -453,15 +458,15 @@ def _tests(first: RecordedViews, second: RecordedViews) -> list[FamilyResult]:
                 [_all_shares(day_views, place) for place in coalition]
                 for day_views in (first, second)
             ]
-            families += tell_shares_apart(_coalition_name(coalition), views[0], views[1])
+            families += compare_shares(_coalition_name(coalition), views[0], views[1])
     for place, (mine, other) in enumerate(zip(first.parties, second.parties, strict=True)):
         count = len(first.parties)
         families.append(
-            tell_words_apart(_coalition_name([place]), mine.hidden(), other.hidden(), count)
+            compare_transcripts(_coalition_name([place]), mine.hidden(), other.hidden(), count)
         )
     padded = [padded_elements(day_views) for day_views in (first, second)]
     if all(padded):
-        families += tell_padded_apart("all parties", *padded)
+        families += compare_padded_outputs("all parties", *padded)
     return families
 
 

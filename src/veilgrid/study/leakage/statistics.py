@@ -109,7 +109,7 @@ def linear_combinations(shares: Sequence[Words]) -> list[Words]:
     return vectors
 
 
-def tell_shares_apart(
+def compare_shares(
     role: str, first: Sequence[Words], second: Sequence[Words]
 ) -> list[FamilyResult]:
     """Test whether a coalition's shares distinguish two different secrets.
@@ -148,7 +148,7 @@ def tell_shares_apart(
     ]
 
 
-def tell_padded_apart(
+def compare_padded_outputs(
     role: str, first: Sequence[Words], second: Sequence[Words]
 ) -> list[FamilyResult]:
     """Test whether the padded outputs distinguish two days with different secrets.
@@ -246,7 +246,7 @@ def nearness(pairs: Sequence[tuple[Words, Words]]) -> float:
     return float(special.pdtrc(near - 1, NEAR_SHARE * count)) if near else 1.0
 
 
-def tell_words_apart(role: str, first: PartyView, second: PartyView, n: int) -> FamilyResult:
+def compare_transcripts(role: str, first: PartyView, second: PartyView, n: int) -> FamilyResult:
     """Test whether a party's transcript distinguishes two days with different secrets.
 
     Parameters

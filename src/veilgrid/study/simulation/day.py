@@ -9,7 +9,7 @@ from typing import Any, Final
 
 import msgspec
 
-from veilgrid.coordination.public.float_bytes import floats_of
+from veilgrid.coordination.public.float_bytes import decode_checked_doubles
 from veilgrid.coordination.public.serialise import unpack_public, unpack_site
 from veilgrid.grid.day import Day
 from veilgrid.grid.lindistflow import Limits
@@ -92,7 +92,7 @@ class MoneyAndPower(Checker):
         if sum(amount for _, amount in result.payments) != 0:
             raise Violation("payments do not sum to zero")
         shape = (len(self._agreement.buses), self._day.interval_count)
-        planned = floats_of(result.demand_p, *shape)
+        planned = decode_checked_doubles(result.demand_p, *shape)
         if planned is None:
             raise Violation("a converged day has no plan")
         for group in dict.fromkeys(self._agreement.groups.values()):

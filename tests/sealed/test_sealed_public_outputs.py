@@ -25,7 +25,7 @@ from veilgrid.study.leakage.revealed_values import (
     attack_signs,
     voltage_equations,
 )
-from veilgrid.study.leakage.score import Recovered, is_told_by_half
+from veilgrid.study.leakage.score import Recovered, is_self_predictable
 from veilgrid.study.leakage.views import RecordedViews, record
 
 GAS, OIL, LAST, PARENT = 3, 4, 4, 3
@@ -139,5 +139,5 @@ def test_the_verdict_reports_a_leak_if_a_private_value_was_recovered() -> None:
 
 def test_a_constant_is_not_called_recovered_because_half_of_it_is_known() -> None:
     """A rating is the same in all intervals, so half of it gives the rest without any view."""
-    assert is_told_by_half(np.full(96, 0.4))
-    assert not is_told_by_half(np.arange(96.0))
+    assert is_self_predictable(np.full(96, 0.4))
+    assert not is_self_predictable(np.arange(96.0))

@@ -20,7 +20,7 @@ from veilgrid.scenario.folders import save_scenario
 from veilgrid.sealed.iteration.network_step import UNMET_BITS, reveal_excess
 from veilgrid.sealed.proofs.ac_power_flow import electrical_check
 from veilgrid.secret import SeededRandomness
-from veilgrid.study.leakage.ground_truth import final_demands, is_unmet, relieved
+from veilgrid.study.leakage.ground_truth import final_demands, is_infeasible, with_relieving_plans
 from veilgrid.study.leakage.limits import (
     AMOUNTS,
     attack_limits,
@@ -41,8 +41,8 @@ UNMET = replace(PLAIN, load_p_mw=3.0 * PLAIN.load_p_mw)
 def unmet() -> RecordedViews:
     day = UNMET.day()
     views = record(day, Limits.of(day.network), SeededRandomness(1))
-    assert is_unmet(views)
-    return relieved(day, views)
+    assert is_infeasible(views)
+    return with_relieving_plans(day, views)
 
 
 def test_the_audit_command_accepts_an_infeasible_day(

@@ -7,7 +7,7 @@ _REPEATED: Final = 20
 """One round in this many may be repeated without using up the budget of later rounds."""
 
 
-def releases_a_day(every_s: int) -> int:
+def releases_per_day(every_s: int) -> int:
     """Return how many rounds share a day's privacy budget, including a reserve for repeats."""
     count = DAY_S // every_s
     return count + max(count // _REPEATED, 2)
