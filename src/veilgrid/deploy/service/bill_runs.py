@@ -341,7 +341,8 @@ def _keep_billed_readings(closed: Bill, result: OpenedResult, notes: Notes) -> O
     notes.remark(
         "correction",
         f"lacks the readings of {format_names(absent)}, so only members with changed readings "
-        f"have new totals; the shared energy received differs from that supplied by {excess_kwh:+.3f} kWh",
+        f"have new totals; the shared energy received differs from that supplied "
+        f"by {excess_kwh:+.3f} kWh",
         "a full correction follows when all members are online",
     )
     return OpenedResult(PeriodTotals(tuple(totals), reasons), proofs)
