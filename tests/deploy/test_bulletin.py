@@ -16,7 +16,7 @@ from veilgrid.cli.deploy.member import member as member_commands
 from veilgrid.deploy.daily import member, operator, transport
 from veilgrid.deploy.daily.bulletin import Request, Response, sign_message, verify_message
 from veilgrid.deploy.daily.public_parameters import declare, shape_of
-from veilgrid.deploy.daily.store import membership_changes, settings_for_run
+from veilgrid.deploy.daily.store import announced_deployment, membership_changes, settings_for_run
 from veilgrid.deploy.daily.transport import serving
 from veilgrid.deploy.gate_closure import Turn
 from veilgrid.deploy.maintenance import renew_certificate
@@ -173,6 +173,30 @@ def test_strangers_are_rejected_and_the_operator_cannot_replace_a_party(
     inputs = msgspec.structs.replace(bulletin.inputs, directory=directory)
     _, (warning,) = membership_changes(community.settings("anna-site"), NEXT, inputs)
     assert "a new signing key for ben-site" in warning
+
+
+def test_parties_hidden_in_a_toml_string_do_not_take_effect(community: Community) -> None:
+    """Setting the key `run` removes a string delimiter, which would swap the two lists."""
+    bulletin, settings = community.open(NEXT, SITES), community.settings("anna-site")
+    real = ", ".join(
+        f'{{ node = "{p.node}", role = "{p.role}", verify_key = "{p.verify_key}", '
+        f"{f'port = {p.port}, ' if p.port else ''}buses = {json.dumps(p.buses)} }}"
+        for p in settings.deployment.process
+    )
+    key = next(p.verify_key for p in settings.deployment.process if p.node == "party-2")
+    head = bulletin.inputs.directory.partition("[[process]]")[0]
+    head = "".join(line for line in head.splitlines(True) if not line.startswith("run "))
+    lines = ["currency = @", "run = @", f"process = [{real}]", "network_fee = @"]
+    lines += [f"process = [{real.replace(key, 'ab' * 32)}]", "# @", ""]
+    crafted = head + "\n".join(lines).replace("@", "'" * 3)
+    inputs = msgspec.structs.replace(bulletin.inputs, directory=crafted)
+    assert announced_deployment(settings, inputs).process == settings.deployment.process
+    with pytest.raises(SetupError, match="other parties"):
+        settings_for_run(settings, NEXT, msgspec.structs.replace(bulletin, inputs=inputs))
+
+    keyless = bulletin.inputs.directory.replace(settings.me.verify_key, "")
+    with pytest.raises(SetupError, match="malformed signing key for anna-site"):
+        announced_deployment(settings, msgspec.structs.replace(inputs, directory=keyless))
 
 
 def test_a_declared_size_cannot_replace_a_checked_array() -> None:

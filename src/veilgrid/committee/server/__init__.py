@@ -1,1 +1,1 @@
-"""Processes, HTTP interface and files of the standing committee."""
+"""Processes, HTTP interface and files of the committee service."""

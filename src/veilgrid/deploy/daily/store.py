@@ -2,6 +2,7 @@
 
 import hashlib
 import json
+import re
 from dataclasses import replace
 from pathlib import Path
 from typing import Final, TypeVar
@@ -51,18 +52,24 @@ def announced_deployment(settings: Settings, inputs: DayInputs) -> DeploymentFil
     SetupError
         The parties, the threshold or something else on which privacy depends has changed.
     """
+    announced = load(inputs.directory, DeploymentFile, f"the operator's {DEPLOYMENT}")
+    _check_announced(settings, announced)
+    return announced
 
+
+def _check_announced(settings: Settings, announced: DeploymentFile) -> None:
     def trusted(deployment: DeploymentFile) -> tuple[object, ...]:
         keys = [(p.node, p.role, p.verify_key) for p in deployment.process if p.role != "site"]
         return keys, deployment.scheme, deployment.degree, deployment.attested, deployment.ledger
 
-    announced = load(inputs.directory, DeploymentFile, f"the operator's {DEPLOYMENT}")
     if trusted(announced) != trusted(settings.deployment):
         raise SetupError(
             f"the operator announces other parties or rules than {settings.deployment_path}; "
             "if you agree with them, install a new bundle with `veilgrid join`"
         )
-    return announced
+    for entry in announced.process:
+        if not re.fullmatch("[0-9a-f]{64}", entry.verify_key):
+            raise SetupError(f"the operator announces a malformed signing key for {entry.node}")
 
 
 def membership_changes(
@@ -112,6 +119,8 @@ def settings_for_run(settings: Settings, turn: Turn, bulletin: Bulletin) -> Sett
     _write(path.with_name(REGISTER), bulletin.register)
     _write(path, text.encode())
     deployment = read_deployment(path)
+    # Replacing a line of crafted TOML can change the meaning of the others, so check what is used.
+    _check_announced(settings, deployment)
     me = next(entry for entry in deployment.process if entry.node == settings.me.node)
     return replace(settings, me=me, deployment=deployment, deployment_path=path, turn=turn)
 
