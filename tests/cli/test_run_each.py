@@ -72,7 +72,7 @@ def test_contradictory_options_are_rejected(
 ) -> None:
     code, _, stdout = call(capsys, "run", "six-bus", "six-bus", "--jobs", 2)
     assert code == 2
-    assert "days in a row wait for each other" in stdout
+    assert "consecutive days depend on each other" in stdout
     code, _, stdout = call(capsys, "run", "--each", "six-bus")
     assert code == 2
     assert "--out" in stdout

@@ -32,6 +32,7 @@ from veilgrid.grid.network import Floats
 from veilgrid.machine import NodeId
 from veilgrid.mpc.field import prime
 from veilgrid.mpc.session.workload import warm_up
+from veilgrid.runtime.posix import require_posix
 from veilgrid.runtime.supervisor import fork_server
 from veilgrid.runtime.supervisor.deployment import Deployment
 from veilgrid.runtime.supervisor.lifecycle import ProcessExit
@@ -350,6 +351,7 @@ class ProcessSolver:
     _planned_days: list[str] = field(default_factory=list)
 
     def __post_init__(self) -> None:
+        require_posix("running participants as separate processes")
         # The fork server loads the libraries while this process prepares the day.
         if _are_kernels_compiled():
             fork_server.preload([_PARTY_FACTORY])
