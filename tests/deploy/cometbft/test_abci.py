@@ -69,7 +69,7 @@ def test_messages_arrive_whole_however_they_are_cut(texts: list[str], cut: int) 
 @pytest.mark.parametrize("head", ["ffffffff7f", "ffffffffffffff"])
 def test_a_length_that_cannot_be_ends_the_connection(head: str) -> None:
     """Memory is not promised to whoever names a number."""
-    with pytest.raises(ValueError, match="octets"):
+    with pytest.raises(ValueError, match="bytes"):
         abci.unframed(bytearray(bytes.fromhex(head)))
 
 
