@@ -218,6 +218,7 @@ class Street:
         self.let_time_pass(_IDLE_S)
         self.start(node)
         self.wait(lambda: "ready for live sums" in self.log(node)[before:], f"the start of {node}")
+        time.sleep(5)  # Its peers dial again after at most two seconds, and log nothing about it.
 
     def kill(self, *nodes: str) -> None:
         for node in nodes:

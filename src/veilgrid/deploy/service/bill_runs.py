@@ -75,6 +75,7 @@ class OperatorBilling:
         self._used: dict[str, dict[str, _UsedVersion]] = {}
         self._correction_due_s: dict[str, float] = {}
         self._run: _Run | None = None
+        self._unannounced: dict[NodeId, BillJob] = {}
         self._poll_s, self._started_s = -math.inf, host.clock()
 
     def on_tick(self, statuses: Mapping[NodeId, SiteStatus], *, is_running: bool) -> list[Effect]:
@@ -83,7 +84,8 @@ class OperatorBilling:
         if abs(now_s - self._poll_s) < _POLL_S:
             return []
         self._poll_s = now_s
-        effects = [*self._deliveries(), *([] if is_running else self._start_due_run(now_s))]
+        effects = [*self._deliveries(), *(self._pending_announcements() if is_running else [])]
+        effects += [] if is_running else self._start_due_run(now_s)
         self._reconcile_closed_periods()
         self._save_statuses()
         return effects
@@ -210,8 +212,17 @@ class OperatorBilling:
         machine = OperatorMachine(
             job.terms, roster, None, signer=self._host.signer, randomness=SystemRandomness()
         )
-        announcements = [Send(node, job) for node in (*roster.parties, *roster.member_nodes)]
-        return [*announcements, *self._host.start(job, machine)]
+        self._unannounced = dict.fromkeys((*roster.parties, *roster.member_nodes), job)
+        return [*self._pending_announcements(), *self._host.start(job, machine)]
+
+    def _pending_announcements(self) -> list[Effect]:
+        """Send the running job to the connected participants that have not been sent it yet.
+
+        Otherwise the others would wait for minutes for a party that has just come back.
+        """
+        present = self._host.connected()
+        connected = [node for node in self._unannounced if node in present]
+        return [Send(node, self._unannounced.pop(node)) for node in connected]
 
     def _close(self, job: BillJob, run: _Run, result: OpenedResult) -> None:
         name, label = job.terms.period(), run.period.label
