@@ -165,7 +165,7 @@ def test_a_proposal_keeps_each_clients_order_and_the_bounds() -> None:
     driven = Driven()
     later = [transaction(k) for k in (3, 1, 2, 5)] + [transaction(1, CLIENTS[1])]
     asked = driven.ask("prepare_proposal", txs=later, max_tx_bytes=1 << 20)
-    numbers = [(r.client, r.number) for r in map(driven.chain._read, asked.txs) if r]
+    numbers = [(r.client, r.number) for r in map(driven.chain._decode, asked.txs) if r]
     assert [n for c, n in numbers if c == CLIENTS[0]] == [1, 2, 3]
     assert (CLIENTS[1], 1) in numbers
     assert driven.ask("process_proposal", txs=list(asked.txs)).status == ACCEPT
