@@ -41,7 +41,7 @@ def test_both_paths_return_the_same_bits(name: str, monkeypatch: pytest.MonkeyPa
 
     monkeypatch.setattr(Kernel, "__call__", run_both)
     assert plan_day(open_scenario(name)).is_as_wanted
-    assert {"_answer_stores", "_sweep_until_still"} <= set(counts)
+    assert {"_solve_storage", "_backward_forward_sweep"} <= set(counts)
     assert name == "street" or "_box_dual" in counts
 
 

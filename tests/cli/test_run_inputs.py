@@ -7,7 +7,7 @@ import pandas as pd
 import pytest
 
 from tests.support.command import call, parsed
-from veilgrid.cli import _run_each
+from veilgrid.cli.planning import run_each
 from veilgrid.deploy.telemetry import with_reports
 from veilgrid.errors import InputError, Unreachable
 from veilgrid.runtime.pool import each
@@ -151,7 +151,7 @@ def test_a_lost_scheduler_leaves_a_report(
     other, out = shutil.copytree(house, house.with_name("other")), house.with_name("out")
     arguments = ("run", "--each", house, other, *CENTRAL, "--out", out, "--json")
     with monkeypatch.context() as patch:
-        patch.setattr(_run_each, "each", lost_early)
+        patch.setattr(run_each, "each", lost_early)
         code, printed, _ = call(capsys, *arguments)
     assert (code, parsed(printed)["days_planned"]) == (4, finished)
     assert [entry["feeder"] for entry in parsed(printed)["failed"]] == ["house", "other"][finished:]
