@@ -174,7 +174,7 @@ def test_a_difference_at_the_substation_is_reported():
     [
         (june(2), {"unit": ""}, "does not state its unit"),
         (june(2), {"unit": "MWh"}, "row 14, column ben: .* is plausible"),
-        (june(2).assign(ben=np.arange(48) * 0.4), {}, "running register"),
+        (june(2).assign(ben=np.arange(48) * 0.4), {}, "cumulative meter readings"),
         (june(2).drop(june(2).index[5]), {}, "missing: 2026-06-01 05:00"),
         (pd.concat([june(2), june(1)[3:4]]), {}, "already in row 5"),
         (june(1).assign(ben=["1..2"] + ["1"] * 23), {}, "row 2, column ben"),

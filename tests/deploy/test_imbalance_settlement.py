@@ -63,7 +63,7 @@ def write_readings(site, name, value_at):
     ("name", "value_at", "message"),
     [
         ("readings.csv", lambda hour: 300 + hour % 5, "is plausible.*readings_kwh.csv"),
-        ("readings_kwh.csv", lambda hour: 10234 + hour, "running register"),
+        ("readings_kwh.csv", lambda hour: 10234 + hour, "cumulative meter readings"),
         ("readings_kwh.csv", lambda hour: "" if hour == 3 else 300, "row 5.*has no reading"),
     ],
 )

@@ -1,1 +1,1 @@
-"""Bill metered energy in a community: sharing keys, statements, and the same under MPC."""
+"""Bill metered energy in a community: allocation and statements, in plaintext or under MPC."""

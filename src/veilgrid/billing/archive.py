@@ -1,4 +1,4 @@
-"""The archive of closed periods. Files in it never change; a new result becomes a correction.
+"""The archive of closed (billed) periods. Files never change; a new result becomes a correction.
 
 ``FOLDER/PERIOD`` holds the first bill of a period and ``FOLDER/PERIOD/correction-N`` the later
 ones. Each has ``terms.json``, ``bill.json`` and one JSON file for each member in ``statements``.
@@ -23,7 +23,7 @@ TERMS_FILE: Final = "terms.json"
 BILL_FILE: Final = "bill.json"
 BILL_FORMAT: Final = "veilgrid bill 1"
 _NOISE: Final = 2
-"""Two computations of one total may differ by this many millionths."""
+"""Two computations of one total may differ by this many millionths of its unit."""
 _Stored = TypeVar("_Stored", BillingTerms, Statement, "_BillFile")
 
 
@@ -166,11 +166,11 @@ def _changed_terms(old: BillingTerms, new: BillingTerms) -> list[str]:
             "the interval": f"{terms.horizon.interval_minutes} minutes",
         }
 
-    before, now = options(old), options(new)
+    before, after = options(old), options(new)
     changes = [
-        f"{name} was {before[name]} and is now {now[name]}"
+        f"{name} was {before[name]} and is now {after[name]}"
         for name in before
-        if before[name] != now[name]
+        if before[name] != after[name]
     ]
     if (old.buy, old.sell) != (new.buy, new.sell):
         changes.append("the prices of --tariff differ")
@@ -181,7 +181,9 @@ def _changed_terms(old: BillingTerms, new: BillingTerms) -> list[str]:
 
 def _span(terms: BillingTerms) -> list[datetime]:
     horizon = terms.horizon
-    return [horizon.local_time(at).astimezone(UTC) for at in (0, horizon.interval_count)]
+    return [
+        horizon.local_time(interval).astimezone(UTC) for interval in (0, horizon.interval_count)
+    ]
 
 
 def _check_overlap(terms: BillingTerms, archive: Path, period_folder: Path) -> None:
@@ -197,11 +199,11 @@ def _check_overlap(terms: BillingTerms, archive: Path, period_folder: Path) -> N
 def _is_unchanged(closed: Bill, new: Bill) -> bool:
     terms = [msgspec.structs.replace(bill.terms, party_keys=()) for bill in (closed, new)]
     return terms[0] == terms[1] and all(
-        old.totals.estimated_intervals == now.totals.estimated_intervals
-        and now.issuer in (None, old.issuer)
-        and now.recipient in (None, old.recipient)
-        and abs(getattr(old.totals, name) - getattr(now.totals, name)) <= _NOISE
-        for old, now in zip(closed.statements, new.statements, strict=True)
+        old.totals.estimated_intervals == current.totals.estimated_intervals
+        and current.issuer in (None, old.issuer)
+        and current.recipient in (None, old.recipient)
+        and abs(getattr(old.totals, name) - getattr(current.totals, name)) <= _NOISE
+        for old, current in zip(closed.statements, new.statements, strict=True)
         for name in old.totals.__struct_fields__
     )
 
@@ -234,7 +236,7 @@ def _as_correction(bill: Bill, closed: Bill, folder: Path) -> Bill:
 
 def _write_folder(folder: Path, files: Mapping[str, bytes]) -> None:
     """Create the folder in one step, readable by its owner only; never replace one."""
-    with atomic_folder(folder, mode=PRIVATE_FOLDER) as partial:
-        (partial / "statements").mkdir()
+    with atomic_folder(folder, mode=PRIVATE_FOLDER) as staging_folder:
+        (staging_folder / "statements").mkdir()
         for name, content in files.items():
-            (partial / name).write_bytes(content)
+            (staging_folder / name).write_bytes(content)

@@ -1,8 +1,9 @@
-"""The three roles of a billing run on shares, as machines that any driver can run.
+"""The three roles of a billing run under MPC, as sans-I/O state machines.
 
-The operator calls rounds and collects the signed result. Members answer a call with their
-submissions, and parties compute. If a party fails and enough others remain, the operator calls a
-new round, in which members submit again.
+A *round* is one attempt at the whole computation. The operator announces it with a *call* and
+collects the signed result. Members respond to a call with their secret-shared readings, and the
+parties compute and report a *verdict* on how the round ended. If a party fails and enough others
+remain, the operator calls a new round, in which members submit again.
 """
 
 from collections.abc import Mapping, Sequence
@@ -59,7 +60,7 @@ class Roster(msgspec.Struct, frozen=True, kw_only=True):
     timeout_s: int = 30
 
     def committee(self) -> Terms:
-        """Return the terms of the MPC committee, with an honest majority."""
+        """Return the configuration of the MPC committee, which assumes an honest majority."""
         return Terms(b"billing " + self.run, self.parties, product_degree(len(self.parties)))
 
     def verify_keys(self, terms: BillingTerms) -> dict[NodeId, bytes]:
@@ -150,7 +151,7 @@ class PartyMachine:
 
 
 class OperatorMachine:
-    """The operator. It decides an `OpenedResult` if there is one, and a `CommitteeReport`.
+    """The operator. It outputs an `OpenedResult` if there is one, and a `CommitteeReport`.
 
     The seeds of a round are held in memory only, so a restarted operator calls a new round.
     A party's verdict "finished" counts only after its signed result. Otherwise a corrupt party
@@ -199,8 +200,8 @@ class OperatorMachine:
                 return self._on_result(result)
             case Received(sender, RoundVerdict(kind="finished") as verdict):
                 signed = self._results.get(self._keys.get(sender, b""))
-                is_backed = signed and digest_of_result(signed.entries) == verdict.digest
-                return self._inner.handle(event) if self._is_opened or is_backed else []
+                has_signed_result = signed and digest_of_result(signed.entries) == verdict.digest
+                return self._inner.handle(event) if self._is_opened or has_signed_result else []
             case _:
                 return self._inner.handle(event)
 
@@ -208,9 +209,9 @@ class OperatorMachine:
         if self._is_opened or not protocol.is_authentic(self._terms, result):
             return []
         self._results[result.verify_key] = result
-        equal = [other for other in self._results.values() if other.entries == result.entries]
+        matching = [other for other in self._results.values() if other.entries == result.entries]
         seeds = self._seeds.get(result.entries[0].session)
-        if seeds is None or len(equal) < protocol.signatures_needed(self._terms):
+        if seeds is None or len(matching) < protocol.signatures_needed(self._terms):
             return []
         self._is_opened = True
-        return [Decide(protocol.open_result(self._terms, equal, seeds))]
+        return [Decide(protocol.open_result(self._terms, matching, seeds))]

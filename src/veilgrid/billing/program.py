@@ -1,22 +1,23 @@
-"""The sharing keys as an MPC program, which also runs on cleartext as its own oracle.
+"""The energy allocation rules (*sharing keys*) as an MPC program; tests also run it in plaintext.
 
-Readings are integers in millionths of a kWh. Every key has the same form. A member is *satisfied*
-in an interval if its share of the feed-in covers its draw; it then receives its draw. Any other
-member receives ``ratio * draw + level * weight``, where ``ratio`` and ``level`` are secret
-fixed-point numbers that hold for all members in the interval:
+Readings are integers in millionths of a kWh. Every key has the same form. A member is *covered* in
+an interval if its share of the feed-in is at least its import; it then receives its import. Any
+other member receives ``ratio * import + per_weight * weight``, where ``ratio`` and ``per_weight``
+are secret fixed-point numbers that hold for all members in the interval. With ``G`` the total
+feed-in and ``C`` the total import, they are:
 
-========  ===========================  =========================================
-key       ratio                        level
-========  ===========================  =========================================
-pro-rata  ``min(G, C) / C``            0 (nobody counts as satisfied)
-static    0                            ``G / W``, with ``W`` the sum of weights
-hybrid    unused feed-in / unmet draw  ``(1 - ratio) G / W``
-repeated  0                            remaining feed-in / remaining weight
-========  ===========================  =========================================
+========  =============================  ========================================
+key       ratio                          per_weight
+========  =============================  ========================================
+pro-rata  ``min(G, C) / C``              0 (nobody counts as covered)
+static    0                              ``G / W``, with ``W`` the sum of weights
+hybrid    unused feed-in / unmet import  ``(1 - ratio) G / W``
+repeated  0                              remaining feed-in / remaining weight
+========  =============================  ========================================
 
 Divisions are therefore needed only once per interval, and all other work is linear in the number
-of readings. The program opens which members sent a reading out of range and, for the repeated key,
-the number of passes that the whole period needs.
+of readings. The program reveals which members sent a reading out of range and, for the repeated
+key, the number of passes that the whole period needs.
 """
 
 from collections.abc import Iterator, Mapping, Sequence
@@ -39,7 +40,7 @@ _FRACTION_BITS: Final = 36
 _BLOCK_READINGS: Final = 1 << 16
 """Members are processed in blocks of about this many readings, which bounds temporary memory."""
 _CHECKED_TOGETHER: Final = 8
-"""The exact range check compares sums of this many readings with as many times the limit."""
+"""The exact range check compares sums of this many readings with the limit times this number."""
 
 
 @dataclass(frozen=True)
@@ -73,7 +74,7 @@ def total_scale(terms: BillingTerms) -> int:
 
 
 def _fraction_bits(terms: BillingTerms) -> int:
-    """Return the fixed-point precision that leaves the community's sums comparable."""
+    """Return the fixed-point precision at which the community's sums still fit a comparison."""
     sum_max = len(terms.members) * _CHECKED_TOGETHER * reading_limit(terms)
     return min(_FRACTION_BITS, COMPARABLE_BITS - 2 - sum_max.bit_length())
 
@@ -116,7 +117,7 @@ def _divide(
 
 @dataclass(frozen=True)
 class _Satisfied:
-    """The members that are satisfied at one level: bits by block, and two sums by interval."""
+    """A bit for each covered member and interval, their import, and the other members' weight."""
 
     bits: list[Shares]
     drawn: Shares
@@ -124,7 +125,7 @@ class _Satisfied:
 
 
 class _Community:
-    """One party's shares of all draws and feed-ins, with the steps of the computation."""
+    """One party's shares of all imports and feed-ins, with the steps of the computation."""
 
     def __init__(self, mpc: Mpc, terms: BillingTerms) -> None:
         self.mpc, self.terms = mpc, terms
@@ -155,7 +156,7 @@ class _Community:
         return sum(series, self.zeros).claim(self.sum_bound)
 
     def split(self, readings: Mapping[int, Shares]) -> Steps[list[int]]:
-        """Split net demand into draw and feed-in, and return the rows that are within range."""
+        """Split net demand into import and feed-in, and return the rows that are within range."""
         mpc, valid = self.mpc, []
         padded = np.arange(self.intervals + -self.intervals % _CHECKED_TOGETHER)
         padded = padded.clip(max=self.intervals - 1)
@@ -163,19 +164,19 @@ class _Community:
             net = concatenate(readings[row] for row in rows)
             net = _scale(net, self.presence[rows].astype(np.int64).ravel())
             fed_in = yield from mpc.where_negative(net, -net)
-            drawn = net + fed_in
+            imported = net + fed_in
             order = np.arange(len(rows))[:, None] * self.intervals + padded
-            magnitudes = (drawn + fed_in).claim(net.bound)[order.ravel()].sum(_CHECKED_TOGETHER)
+            magnitudes = (imported + fed_in).claim(net.bound)[order.ravel()].sum(_CHECKED_TOGETHER)
             excesses = yield from mpc.is_negative(self.bound - magnitudes)
             is_valid = yield from mpc.is_zero(excesses.sum(len(excesses) // len(rows)))
             for index in np.flatnonzero((yield from mpc.open(is_valid))).tolist():
-                self.drawn[rows[index]] = self._row(drawn, index).claim(self.bound)
+                self.drawn[rows[index]] = self._row(imported, index).claim(self.bound)
                 self.fed_in[rows[index]] = self._row(fed_in, index).claim(self.bound)
                 valid.append(rows[index])
         return valid
 
     def estimate_others(self, valid: list[int]) -> Steps[None]:
-        """Let each member without valid readings draw the average of the others."""
+        """Give each member without valid readings the average import of the others."""
         absent = sorted(set(range(len(self.drawn))) - set(valid))
         if not absent:
             return
@@ -185,39 +186,44 @@ class _Community:
             self.drawn[row] = _scale(average.claim(self.bound), self.presence[row].astype(np.int64))
 
     def satisfied(self, energy: Shares, weight: Shares | None = None) -> Steps[_Satisfied]:
-        """Find the members whose part of ``energy / weight`` covers their draw.
+        """Find the members whose part of ``energy / weight`` covers their import.
 
         By default, ``weight`` is the sum of all weights.
         """
-        bits, drawn_sum, open_weight = [], self.zeros, self.zeros
+        bits, import_sum, uncovered_weight = [], self.zeros, self.zeros
         for rows in self._blocks():
-            drawn, weights = concatenate(self.drawn[row] for row in rows), self._weights_of(rows)
+            imported, weights = concatenate(self.drawn[row] for row in rows), self._weights_of(rows)
             if weight is None:
-                needed = _scale(drawn, np.tile(self.weight_sums, len(rows)))
+                needed = _scale(imported, np.tile(self.weight_sums, len(rows)))
             else:
-                needed = yield from self.mpc.multiply(drawn, weight.tile(len(rows)))
+                needed = yield from self.mpc.multiply(imported, weight.tile(len(rows)))
             bit = yield from self.mpc.is_negative(needed - _scale(energy.tile(len(rows)), weights))
             order = np.arange(len(bit)).reshape(len(rows), -1).T.ravel()
-            drawn_sum += yield from self.mpc.inner(bit[order], drawn[order], len(rows))
-            open_weight += _sum_by_interval(_scale(1 - bit, weights), self.intervals)
+            import_sum += yield from self.mpc.inner(bit[order], imported[order], len(rows))
+            uncovered_weight += _sum_by_interval(_scale(1 - bit, weights), self.intervals)
             bits.append(bit)
         weight_max = int(self.weight_sums.max())
-        return _Satisfied(bits, drawn_sum.claim(self.sum_bound), open_weight.claim(weight_max))
+        return _Satisfied(
+            bits, import_sum.claim(self.sum_bound), uncovered_weight.claim(weight_max)
+        )
 
     def repeat_until_stable(self, generation: Shares) -> Steps[_Satisfied]:
-        """Offer the unused feed-in to the other members until no further member is satisfied."""
-        state = yield from self.satisfied(generation)
+        """Offer the unused feed-in to the other members until no further member is covered."""
+        coverage = yield from self.satisfied(generation)
         while True:
-            rest = (generation - state.drawn).claim(self.sum_bound)
-            previous, state = state, (yield from self.satisfied(rest, state.open_weight))
+            remaining = (generation - coverage.drawn).claim(self.sum_bound)
+            previous, coverage = (
+                coverage,
+                (yield from self.satisfied(remaining, coverage.open_weight)),
+            )
             is_stable = yield from self.mpc.is_zero(
-                (previous.open_weight - state.open_weight).sum()
+                (previous.open_weight - coverage.open_weight).sum()
             )
             if (yield from self.mpc.open(is_stable)) == [1]:
-                return state
+                return coverage
 
     def ratios(self, parts: Sequence[Shares], wholes: Sequence[Shares]) -> Steps[list[Shares]]:
-        """Return ``part / whole`` by interval for several pairs with ``part <= whole``."""
+        """Return the quotients by interval of several pairs of series; each is at most one."""
         numerator, denominator = concatenate(parts), concatenate(wholes)
         joined = yield from _divide(self.mpc, numerator, denominator, 1, self.fraction_bits)
         return [self._row(joined, index) for index in range(len(parts))]
@@ -228,20 +234,20 @@ class _Community:
         unit = np.full(self.intervals, 10**PRICE_DECIMALS, np.int64)
         prices = np.array([self.terms.buy, self.terms.sell])
         buy, sell = np.rint(prices * 10**PRICE_DECIMALS).astype(np.int64)
-        for number, rows in enumerate(self._blocks()):
-            drawn = concatenate(self.drawn[row] for row in rows)
+        for block_index, rows in enumerate(self._blocks()):
+            imported = concatenate(self.drawn[row] for row in rows)
             fed_in = concatenate(self.fed_in[row] for row in rows)
             received = self.zeros.tile(len(rows))
             if rule.ratio is not None:
-                received = yield from mpc.multiply(drawn, rule.ratio.tile(len(rows)))
+                received = yield from mpc.multiply(imported, rule.ratio.tile(len(rows)))
             if rule.level is not None:
                 received += _scale(rule.level.tile(len(rows)), self._weights_of(rows))
                 received += yield from mpc.multiply(
-                    rule.satisfied[number], drawn * scale - received
+                    rule.satisfied[block_index], imported * scale - received
                 )
             supplied = yield from mpc.multiply(fed_in, rule.supplied.tile(len(rows)))
             # Shared energy never exceeds the reading that it is a part of.
-            blocks = (drawn * scale, fed_in * scale, received, supplied)
+            blocks = (imported * scale, fed_in * scale, received, supplied)
             for index in range(len(rows)):
                 series = [self._row(block, index).claim(self.bound * scale) for block in blocks]
                 totals += [values.weighted_sum(unit) for values in series]
@@ -267,11 +273,11 @@ def _pro_rata(community: _Community, demand: Shares, generation: Shares) -> Step
 
 def _static_or_hybrid(community: _Community, demand: Shares, generation: Shares) -> Steps[_Rule]:
     mpc, weight_sums, bits = community.mpc, community.weight_sums, community.fraction_bits
-    state = yield from community.satisfied(generation)
+    coverage = yield from community.satisfied(generation)
     # These three amounts are multiplied by the sum of the weights, which keeps them integers.
     available, required = _scale(generation, weight_sums), _scale(demand, weight_sums)
-    allocated = yield from mpc.multiply(state.open_weight, generation)
-    allocated = (allocated + _scale(state.drawn, weight_sums)).claim(available.bound)
+    allocated = yield from mpc.multiply(coverage.open_weight, generation)
+    allocated = (allocated + _scale(coverage.drawn, weight_sums)).claim(available.bound)
     if community.terms.key == "static":
         (supplied,) = yield from community.ratios([allocated], [available])
         ratio, offered, offer_bits = None, generation, 0
@@ -286,29 +292,33 @@ def _static_or_hybrid(community: _Community, demand: Shares, generation: Shares)
         offered = yield from mpc.multiply(generation, (2**bits - ratio).claim(2**bits))
         offer_bits = min(12, bits - 1)
         offered = yield from mpc.truncate(offered, bits - offer_bits)
-    level_max = offered.bound // int(weight_sums.min()) + 1
-    level = yield from _divide(
-        mpc, offered, mpc.constant(weight_sums), level_max, bits - offer_bits
+    per_weight_max = offered.bound // int(weight_sums.min()) + 1
+    per_weight = yield from _divide(
+        mpc, offered, mpc.constant(weight_sums), per_weight_max, bits - offer_bits
     )
-    return _Rule(supplied, ratio, level, state.bits)
+    return _Rule(supplied, ratio, per_weight, coverage.bits)
 
 
 def _repeated(community: _Community, generation: Shares) -> Steps[_Rule]:
     mpc, weights = community.mpc, community.weights
-    state = yield from community.repeat_until_stable(generation)
-    has_takers = yield from mpc.is_negative(-state.open_weight)
-    rest = yield from mpc.multiply(has_takers, (generation - state.drawn).claim(generation.bound))
-    (supplied,) = yield from community.ratios([state.drawn + rest], [generation])
-    # A member that is not satisfied is offered no more than it draws, which bounds the level.
-    level_max = community.bound // int(weights[weights > 0].min(initial=WEIGHT_SUM_MAX)) + 1
-    level = yield from _divide(mpc, rest, state.open_weight, level_max, community.fraction_bits)
-    return _Rule(supplied, None, level, state.bits)
+    coverage = yield from community.repeat_until_stable(generation)
+    has_uncovered = yield from mpc.is_negative(-coverage.open_weight)
+    remaining = yield from mpc.multiply(
+        has_uncovered, (generation - coverage.drawn).claim(generation.bound)
+    )
+    (supplied,) = yield from community.ratios([coverage.drawn + remaining], [generation])
+    # A member that is not covered is offered no more than it imports, which bounds the quotient.
+    per_weight_max = community.bound // int(weights[weights > 0].min(initial=WEIGHT_SUM_MAX)) + 1
+    per_weight = yield from _divide(
+        mpc, remaining, coverage.open_weight, per_weight_max, community.fraction_bits
+    )
+    return _Rule(supplied, None, per_weight, coverage.bits)
 
 
 def shared_totals(
     mpc: Mpc, terms: BillingTerms, readings: Mapping[str, Shares]
 ) -> Steps[SharedTotals]:
-    """Compute all members' totals without opening them.
+    """Compute all members' totals without revealing them.
 
     ``readings`` holds the net demand by interval of each member that submitted it. The readings
     must be within the bound that their shares state, which may exceed `reading_limit`.
@@ -332,10 +342,10 @@ def shared_totals(
 def blur(mpc: Mpc, totals: Shares, scale: int) -> Steps[Shares]:
     """Add secret noise of less than a quarter of ``scale`` in either direction.
 
-    The totals are too wide to be truncated on shares. The noise drowns the digits below the
+    The totals are too wide to be truncated on shares. The noise masks the digits below the
     resolution of a total, which would otherwise carry information about single intervals.
     """
     width = scale.bit_length() - 2
     bits = yield from mpc.random_bits(width * len(totals))
-    noise = (bits * ([2**place for place in range(width)] * len(totals))).sum(width)
+    noise = (bits * ([2**position for position in range(width)] * len(totals))).sum(width)
     return totals + noise.claim(2**width) - (1 << (width - 1))

@@ -1,4 +1,4 @@
-"""Billing on shares: submissions, the parties' program, and the result that they sign.
+"""Billing under MPC: submissions, the parties' program, and the result that they sign.
 
 1. Each member sends its readings to the parties as shares (`submit_readings`).
 2. The operator sends the substation's readings, if there are any, and fresh seeds for each member's
@@ -7,7 +7,7 @@
    seeds, so that the parties learn none of them.
 4. Each party signs every padded entry (`sign_result`).
 5. The operator removes the pads (`open_result`) and passes each member the signed entry with its
-   seeds. The entry commits to the seeds, so they open it to no other totals (`open_proof`).
+   seeds. The entry commits to the seeds, so it cannot be opened to other totals (`open_proof`).
 
 Client names contain the digest of the terms. A member's signed submission therefore counts only
 under the terms that the member has seen.
@@ -54,7 +54,7 @@ class Round(msgspec.Struct, frozen=True):
 
 
 class Entry(msgspec.Struct, frozen=True):
-    """Padded output for one member, or for the reconciliation if ``client`` is the substation.
+    """A member's totals, or the substation's reconciliation, encrypted with a one-time pad.
 
     ``missing`` says why the member's readings were estimated; it is empty if they were used.
     """
@@ -177,16 +177,16 @@ def _input_shares(mailbox: Mailbox, client: str) -> Words:
 def _accept_inputs(
     mpc: Engine, terms: BillingTerms, mailbox: Mailbox, flags: dict[str, str]
 ) -> Steps[dict[str, Shares]]:
-    """Return the agreed series that pass the coarse range proof; ``flags`` explains the others."""
+    """Return the agreed series that pass the coarse range proof; add the rest to ``rejected``."""
     digest, intervals = terms.digest(), terms.horizon.interval_count
-    chosen = yield from agree_on_submissions(mpc, mailbox, sorted(mailbox.clients), flags)
+    agreed = yield from agree_on_submissions(mpc, mailbox, sorted(mailbox.clients), flags)
     limit = max(program.reading_limit(terms), intervals)
     limits = {client_name(digest, _READINGS, member.name): limit for member in terms.members}
     limits[client_name(digest, _SUBSTATION)] = limit * len(terms.members)
     vectors = {
         name: BoundedVector(_input_shares(mailbox, name), [(intervals + 1, 2 * bound)])
         for name, bound in limits.items()
-        if name in chosen
+        if name in agreed
     }
     flags |= dict.fromkeys((yield from out_of_range(mpc, vectors)), OUT_OF_RANGE)
     return {
@@ -197,18 +197,18 @@ def _accept_inputs(
 
 
 def _compute(terms: BillingTerms, mailbox: Mailbox, mpc: Engine) -> Steps[list[Entry]]:
-    digest, flags = terms.digest(), dict[str, str]()
+    digest, rejected = terms.digest(), dict[str, str]()
     yield from mpc.same(digest.encode())
-    inputs = yield from _accept_inputs(mpc, terms, mailbox, flags)
+    inputs = yield from _accept_inputs(mpc, terms, mailbox, rejected)
     substation = client_name(digest, _SUBSTATION)
     outputs = [*(client_name(digest, _TOTALS, member.name) for member in terms.members), substation]
-    if unusable := [flags[name] for name in outputs if name in flags]:
+    if unusable := [rejected[name] for name in outputs if name in rejected]:
         raise RunAborted(f"a submission of the operator is {unusable[0]}")
     clients = {m.name: client_name(digest, _READINGS, m.name) for m in terms.members}
     readings = {name: inputs[client][:-1] for name, client in clients.items() if client in inputs}
     shared = yield from program.shared_totals(mpc, terms, readings)
-    flags |= {clients[name]: OUT_OF_RANGE for name in shared.rejected}
-    valid_count = sum(client not in flags for client in clients.values())
+    rejected |= {clients[name]: OUT_OF_RANGE for name in shared.rejected}
+    valid_count = sum(client not in rejected for client in clients.values())
     if valid_count < (needed := min(GROUP_SIZE_MIN, len(clients))):
         raise RunAborted(
             f"{valid_count} members have submitted valid readings; {needed} are needed"
@@ -217,7 +217,9 @@ def _compute(terms: BillingTerms, mailbox: Mailbox, mpc: Engine) -> Steps[list[E
     values = []
     for row, member in enumerate(terms.members):
         client, first = clients[member.name], row * program.TOTAL_COUNT
-        count = mpc.constant([member.end - member.first]) if client in flags else inputs[client][-1]
+        count = (
+            mpc.constant([member.end - member.first]) if client in rejected else inputs[client][-1]
+        )
         values.append(concatenate([totals[first : first + program.TOTAL_COUNT], count]).data)
     # Only the sum is computed. The operator chooses the substation's series, so a sum of
     # magnitudes would let it read the members' net demand in an interval of its choice.
@@ -227,7 +229,7 @@ def _compute(terms: BillingTerms, mailbox: Mailbox, mpc: Engine) -> Steps[list[E
     values.append(concatenate([difference, has_meter]).data)
     opened = yield from mpc.open_words(padded(mpc, mailbox, outputs, values, _PADS))
     parts = np.split(opened, np.cumsum([len(part) for part in values])[:-1])
-    reasons = [*(flags.get(client, "") for client in clients.values()), ""]
+    reasons = [*(rejected.get(client, "") for client in clients.values()), ""]
     return [
         Entry(
             client=client,

@@ -46,7 +46,7 @@ class Readings:
 
 
 def raise_errors(notes: Notes) -> None:
-    """Raise an `InputError` with all errors noted so far, if there are any."""
+    """Raise an `InputError` with all errors collected so far, if there are any."""
     if notes.findings:
         raise InputError(merge_repeated_findings(notes.findings))
 
@@ -55,11 +55,11 @@ def readings_file(name: str, data: bytes, unit: str = "", notes: Notes | None = 
     """Return a file with the unit that its name contains, or else with the given unit."""
     parts = re.split(r"[\W_]+", name)[1:]
     units = {written(stem_and_unit(f"readings_{part}")[1]) for part in parts} - {""}
-    stated = units.pop() if len(units) == 1 else ""
-    if stated and unit and unit_of(stated) != unit_of(unit) and notes is not None:
-        problem = f"is {unit}, but is not used because the name of {name} states {stated}"
+    stated_unit = units.pop() if len(units) == 1 else ""
+    if stated_unit and unit and unit_of(stated_unit) != unit_of(unit) and notes is not None:
+        problem = f"is {unit}, but is not used because the name of {name} states {stated_unit}"
         notes.remark("--unit", problem, "rename the file if its name is wrong")
-    return File(name, data, stated or unit)
+    return File(name, data, stated_unit or unit)
 
 
 def read_header(file: File) -> Table:
@@ -156,33 +156,34 @@ def _read(
     notes.remarks += scenario.notes.remarks
     for name in [name for name in required if table is not None and name not in table.header]:
         notes.fault(file.name, f"has no column {name}", "add its net demand")
-    placed = scenario.places.get(file.name)
-    if table is None or placed is None:
+    row_mapping = scenario.places.get(file.name)
+    if table is None or row_mapping is None:
         raise InputError(merge_repeated_findings(notes.findings))
     columns = {}
     for name in [name for name in names if name in table.header]:
         power_kw = table.numbers(name)
-        unread = [
-            table.rows[row] for row in np.intersect1d(placed.rows, np.isnan(power_kw).nonzero())
+        unparsed = [
+            table.rows[row]
+            for row in np.intersect1d(row_mapping.rows, np.isnan(power_kw).nonzero())
         ]
-        if wrong := [row for row in unread if not _GAP.fullmatch(row.cells[name])]:
-            problem = number(wrong[0].cells[name])[1] + format_more_rows(len(wrong) - 1)
-            where = f"{file.name} row {wrong[0].line}, column {name}"
+        if invalid := [row for row in unparsed if not _GAP.fullmatch(row.cells[name])]:
+            problem = number(invalid[0].cells[name])[1] + format_more_rows(len(invalid) - 1)
+            where = f"{file.name} row {invalid[0].line}, column {name}"
             notes.fault(where, problem, "leave the cell empty if the reading is missing")
-        columns[name] = power_kw[placed.rows].mean(axis=1) * horizon.hours
-    return Readings(file.name, columns, placed.lines)
+        columns[name] = power_kw[row_mapping.rows].mean(axis=1) * horizon.hours
+    return Readings(file.name, columns, row_mapping.lines)
 
 
 def check_plausible(
     readings: Readings, names: Sequence[str], hours: float, power_max_kw: float, notes: Notes
 ) -> None:
-    """Note running registers, and readings that are too large to be in the stated unit."""
+    """Report cumulative meter readings, and readings too large to be in the stated unit."""
     for name in names:
         net_kwh = readings.net_kwh[name]
         known = np.flatnonzero(~np.isnan(net_kwh))
         too_large = np.flatnonzero(np.abs(net_kwh) > power_max_kw * hours)
         if _is_register(np.abs(net_kwh[known]), hours):
-            problem = "never falls, so it looks like the running register of a meter"
+            problem = "never falls, so it looks like cumulative meter readings"
             advice = "enter the energy of each interval: the difference from row to row"
             notes.fault(readings.at(known[0], name), problem, advice)
         elif len(too_large):
@@ -219,11 +220,11 @@ def warn_of_unusual_size(readings: Readings, hours: float, notes: Notes) -> None
 
 
 def _is_register(values: Floats, hours: float) -> bool:
-    steps = np.diff(values)
-    if len(values) < _REGISTER_ROWS_MIN or (steps < 0).any():
+    increments = np.diff(values)
+    if len(values) < _REGISTER_ROWS_MIN or (increments < 0).any():
         return False
-    is_rising = np.count_nonzero(steps) > 0.2 * len(steps)
-    return bool(is_rising and (values[0] > 5 * steps.sum() or len(values) * hours > 36))
+    is_rising = np.count_nonzero(increments) > 0.2 * len(increments)
+    return bool(is_rising and (values[0] > 5 * increments.sum() or len(values) * hours > 36))
 
 
 def fill_gaps(net_kwh: Floats, present: NDArray[np.bool_], horizon: Horizon) -> MeterSeries | None:
@@ -239,6 +240,6 @@ def fill_gaps(net_kwh: Floats, present: NDArray[np.bool_], horizon: Horizon) -> 
     if len(gaps):
         minute = np.array([60 * time.hour + time.minute for time in horizon.local_times()])
         counts, sums = (np.bincount(minute, values)[minute[gaps]] for values in (known, filled))
-        between = np.interp(gaps, np.flatnonzero(known), net_kwh[known])
-        filled[gaps] = np.where(counts > 0, sums / counts.clip(min=1), between)
+        interpolated = np.interp(gaps, np.flatnonzero(known), net_kwh[known])
+        filled[gaps] = np.where(counts > 0, sums / counts.clip(min=1), interpolated)
     return MeterSeries(filled, len(gaps))

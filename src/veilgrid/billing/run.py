@@ -75,7 +75,7 @@ def bill(
     community_price, network_fee, membership_fee
         Amounts with units: ``"0.12 EUR/kWh"`` for shared energy, ``"2 EUR"`` per month.
     key
-        ``pro-rata``, ``static``, ``hybrid`` or ``repeated``.
+        The rule that allocates shared energy: ``pro-rata``, ``static``, ``hybrid`` or ``repeated``.
     vat_percent
         The tax on all charges; credits for feed-in carry none.
     first_day, last_day
@@ -91,7 +91,7 @@ def bill(
     addresses
         A table with the names, addresses and tax numbers of the community and its members.
     parties, seed
-        With 3 to 7 parties, the totals are computed on shares by local processes and signed. A
+        With 3 to 7 parties, the totals are computed under MPC by local processes and signed. A
         seed runs them reproducibly in this process instead.
 
     Raises
@@ -110,8 +110,8 @@ def bill(
     horizon = infer_horizon(header, zone, *days, notes)
     columns = meter_columns(header, notes)
     table = read_readings(file, columns, horizon, notes)
-    meter = _substation_readings(table, substation, notes)
-    roster = _members(members, table, horizon, key, notes)
+    substation_kwh = _substation_readings(table, substation, notes)
+    period_members = _members(members, table, horizon, key, notes)
     is_zone_known = bool(zone) or has_offsets(header)
     buy, sell = terms_input.read_prices(
         File(*_content(tariff, "tariff")), horizon, currency, notes, is_zone_known=is_zone_known
@@ -122,7 +122,7 @@ def bill(
         currency=currency,
         horizon=horizon,
         key=key,
-        members=tuple(roster),
+        members=tuple(period_members),
         buy=tuple(buy.tolist()),
         sell=tuple(sell.tolist()),
         community_price=parse(community_price, "--community-price", currency, per_kwh=True),
@@ -134,24 +134,26 @@ def bill(
     warn_of_high_price("--community-price", terms.community_price, currency, notes)
     warn_of_high_price("--network-fee", terms.network_fee, currency, notes)
     warn_of_unusual_size(table, horizon.hours, notes)
-    if meter is not None and np.abs(meter).max() > power_max_kw * horizon.hours * len(roster):
+    if substation_kwh is not None and np.abs(
+        substation_kwh
+    ).max() > power_max_kw * horizon.hours * len(period_members):
         notes.fault(table.file, "has substation readings above the limit of all members together")
     series = _member_series(table, terms, notes)
     if not series:
         raise InputError([Finding(table.file, "has no readings of any member in the period")])
-    details = {}
+    address_by_member = {}
     if addresses is not None:
-        names = [member.name for member in roster]
-        details = read_addresses(File(*_content(addresses, "addresses")), names, notes)
-    remarks = list(dict.fromkeys(merge_repeated_findings(notes.remarks)))
+        names = [member.name for member in period_members]
+        address_by_member = read_addresses(File(*_content(addresses, "addresses")), names, notes)
+    warnings = list(dict.fromkeys(merge_repeated_findings(notes.remarks)))
     if not parties:
-        totals = compute_totals(terms, series, meter)
-        return with_addresses(make_bill(terms, totals, remarks=remarks), details)
+        totals = compute_totals(terms, series, substation_kwh)
+        return with_addresses(make_bill(terms, totals, remarks=warnings), address_by_member)
     from veilgrid.billing.run_local import run_on_shares
 
-    run = run_on_shares(terms, series, meter, parties, seed)
-    result = make_bill(run.terms, run.result.totals, run.result.proofs, remarks)
-    return with_addresses(result, details)
+    run = run_on_shares(terms, series, substation_kwh, parties, seed)
+    result = make_bill(run.terms, run.result.totals, run.result.proofs, warnings)
+    return with_addresses(result, address_by_member)
 
 
 def read_own_readings(
@@ -218,14 +220,14 @@ def _day(value: date | str | None, option: str) -> date | None:
 def _substation_readings(table: Readings, column: str, notes: Notes) -> Floats | None:
     """Take the substation's column out of the table."""
     default = next((name for name in table.net_kwh if name.casefold() == SUBSTATION), "")
-    meter = table.net_kwh.pop(column or default, None)
-    if meter is None and column:
+    substation_kwh = table.net_kwh.pop(column or default, None)
+    if substation_kwh is None and column:
         notes.fault(table.file, f"has no column {column}", suggest_name(column, table.net_kwh))
-    if meter is not None and np.isnan(meter).any():
-        where = table.at(int(np.isnan(meter).argmax()), column or default)
+    if substation_kwh is not None and np.isnan(substation_kwh).any():
+        where = table.at(int(np.isnan(substation_kwh).argmax()), column or default)
         notes.remark(where, "is empty, so the bill is not reconciled with the substation")
         return None
-    return meter
+    return substation_kwh
 
 
 def _members(

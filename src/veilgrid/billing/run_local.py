@@ -1,4 +1,4 @@
-"""Run the roles of a billing run on this machine, as processes or in memory."""
+"""Run all roles of a billing run under MPC on this host, as processes or in memory."""
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
@@ -65,7 +65,7 @@ def build_role(
     records: Sequence[Record | OperatorRecord],
     randomness: Randomness,
 ) -> Machine:
-    """Build the machine of one role. The process supervisor calls this factory."""
+    """Build the state machine of one role. The process supervisor calls this factory."""
     terms, roster = arguments.terms, arguments.roster
     common: dict[str, Any] = {
         "signer": Signer(Secret(arguments.signing_key)),
@@ -84,8 +84,10 @@ def build_role(
         return OperatorMachine(terms, roster, substation, run_s=_RUN_S, **common)
     if not randomness.is_deterministic:
         warm_up()  # Compiling kernels must not count against the timeout of a message.
-    box_key = Secret(arguments.box_key)
-    return PartyMachine(me, terms, roster, box_key=box_key, trusted_nodes=[MEMBERS], **common)
+    decryption_key = Secret(arguments.box_key)
+    return PartyMachine(
+        me, terms, roster, box_key=decryption_key, trusted_nodes=[MEMBERS], **common
+    )
 
 
 def assign_roles(
@@ -97,29 +99,36 @@ def assign_roles(
 ) -> dict[NodeId, RoleArguments]:
     """Make fresh keys and return the arguments of every role."""
     parties = tuple(NodeId(f"party-{index}") for index in range(1, party_count + 1))
-    signing = {node: randomness.octets(32) for node in (*parties, OPERATOR, MEMBERS)}
-    public = {node: Signer(Secret(key)).verify_key for node, key in signing.items()}
-    boxes = {party: randomness.octets(32) for party in parties}
-    terms = msgspec.structs.replace(terms, party_keys=tuple(public[party] for party in parties))
+    signing_keys = {node: randomness.octets(32) for node in (*parties, OPERATOR, MEMBERS)}
+    verify_keys = {node: Signer(Secret(key)).verify_key for node, key in signing_keys.items()}
+    decryption_keys = {party: randomness.octets(32) for party in parties}
+    terms = msgspec.structs.replace(
+        terms, party_keys=tuple(verify_keys[party] for party in parties)
+    )
     roster = Roster(
         run=randomness.octets(16),
         operator=OPERATOR,
-        operator_key=public[OPERATOR],
+        operator_key=verify_keys[OPERATOR],
         parties=parties,
-        box_keys=tuple(bytes(PrivateKey(key).public_key) for key in boxes.values()),
+        box_keys=tuple(bytes(PrivateKey(key).public_key) for key in decryption_keys.values()),
         member_nodes=(MEMBERS,),
-        member_keys={member.name: public[MEMBERS] for member in terms.members},
+        member_keys={member.name: verify_keys[MEMBERS] for member in terms.members},
         intake_s=600,
     )
     series = {
         member: (np.asarray(values.net_kwh, np.float64).tobytes(), values.estimated_intervals)
         for member, values in readings.items()
     }
-    meter = None if substation_kwh is None else np.asarray(substation_kwh, np.float64).tobytes()
+    substation_data = (
+        None if substation_kwh is None else np.asarray(substation_kwh, np.float64).tobytes()
+    )
     return {
-        **{party: RoleArguments(terms, roster, signing[party], boxes[party]) for party in parties},
-        OPERATOR: RoleArguments(terms, roster, signing[OPERATOR], substation=meter),
-        MEMBERS: RoleArguments(terms, roster, signing[MEMBERS], readings=series),
+        **{
+            party: RoleArguments(terms, roster, signing_keys[party], decryption_keys[party])
+            for party in parties
+        },
+        OPERATOR: RoleArguments(terms, roster, signing_keys[OPERATOR], substation=substation_data),
+        MEMBERS: RoleArguments(terms, roster, signing_keys[MEMBERS], readings=series),
     }
 
 
@@ -191,7 +200,7 @@ def opened_result(processes: Sequence[ProcessResult]) -> OpenedResult:
     RunAborted
         If there is none, with the reasons that the processes gave and any proven culprits.
     """
-    reasons, culprits = ["billing on shares ended without a result"], set[str]()
+    reasons, culprits = ["billing under MPC ended without a result"], set[str]()
     for process in processes:
         for outcome in process.outcomes:
             if isinstance(outcome, OpenedResult):

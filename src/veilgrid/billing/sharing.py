@@ -1,13 +1,14 @@
-"""Sharing keys: allocate a community's feed-in to its consumers, and price the allocation.
+"""Allocate a community's feed-in to its consumers, and price the allocation.
 
-In each interval ``c_i`` is a member's draw, ``g_i`` its feed-in, ``C`` and ``G`` their sums, and
-``k_i`` the agreed shares, which sum to one. A member receives ``e_i``:
+The allocation rule is called the *sharing key*. In each interval ``c_i`` is a member's import,
+``g_i`` its feed-in, ``C`` and ``G`` their sums, and ``k_i`` the agreed shares, which sum to one. A
+member receives ``e_i``:
 
 ========  ==========================================================================
 static    ``min(c_i, k_i G)``
 pro-rata  ``c_i min(1, G / C)``
 hybrid    the static amount, then the remaining feed-in in proportion to unmet demand
-repeated  ``min(c_i, level k_i)`` with the highest level that the feed-in covers
+repeated  ``min(c_i, x k_i)`` with the largest ``x`` that the feed-in covers (water-filling)
 ========  ==========================================================================
 
 Producers supply the shared energy in proportion to their feed-in.
@@ -61,7 +62,7 @@ class Charges:
 def allocate(
     net_kwh: ArrayLike, key: str = "pro-rata", shares: ArrayLike | None = None
 ) -> Allocation:
-    """Allocate the feed-in of each interval to the members that draw energy in it.
+    """Allocate the feed-in of each interval to the members that import energy in it.
 
     Parameters
     ----------
@@ -83,18 +84,20 @@ def allocate(
         raise ValueError(f"unknown sharing key {key!r}; choose one of {', '.join(KEYS)}")
     if net.ndim != 2 or not np.isfinite(net).all():
         raise ValueError("net_kwh must be a finite array with shape (members, intervals)")
-    drawn, fed_in = np.maximum(net, 0.0), np.maximum(-net, 0.0)
+    imported, fed_in = np.maximum(net, 0.0), np.maximum(-net, 0.0)
     generation = fed_in.sum(axis=0)
     fractions = normalise_shares(shares, net.shape)
     if key == "pro-rata":
-        received = _share_pro_rata(drawn, generation)
+        received = _share_pro_rata(imported, generation)
     elif key == "repeated":
-        received = _share_repeatedly(drawn, generation, fractions)
+        received = _share_repeatedly(imported, generation, fractions)
     else:
-        received = np.minimum(drawn, fractions * generation)
+        received = np.minimum(imported, fractions * generation)
         if key == "hybrid":
-            rest = np.maximum(generation - received.sum(axis=0), 0.0)
-            received = np.minimum(received + _share_pro_rata(drawn - received, rest), drawn)
+            remaining = np.maximum(generation - received.sum(axis=0), 0.0)
+            received = np.minimum(
+                received + _share_pro_rata(imported - received, remaining), imported
+            )
     return Allocation(received, _share_pro_rata(fed_in, received.sum(axis=0)))
 
 
@@ -111,14 +114,14 @@ def price_allocation(
     (members, intervals).
     """
     net = np.asarray(net_kwh, dtype=np.float64)
-    drawn, fed_in = np.maximum(net, 0.0), np.maximum(-net, 0.0)
+    imported, fed_in = np.maximum(net, 0.0), np.maximum(-net, 0.0)
     buy, sell, community = (np.asarray(p, dtype=np.float64) for p in (buy, sell, community_price))
     return Charges(
-        grid_import=(drawn - allocation.received_kwh) * buy,
+        grid_import=(imported - allocation.received_kwh) * buy,
         grid_export=-(fed_in - allocation.supplied_kwh) * sell,
         received=allocation.received_kwh * community,
         supplied=-allocation.supplied_kwh * community,
-        alone=drawn * buy - fed_in * sell,
+        alone=imported * buy - fed_in * sell,
     )
 
 
@@ -140,7 +143,7 @@ def _divide(numerator: Floats, denominator: Floats) -> Floats:
 
 
 def _share_pro_rata(claims: Floats, available: Floats) -> Floats:
-    """Meet the same fraction of every claim, as far as the available energy goes."""
+    """Meet the same fraction of every demand, as far as the available energy goes."""
     total = claims.sum(axis=0)
     return claims * _divide(np.minimum(available, total), total)
 
@@ -148,15 +151,15 @@ def _share_pro_rata(claims: Floats, available: Floats) -> Floats:
 def _share_repeatedly(drawn: Floats, generation: Floats, fractions: Floats) -> Floats:
     """Return the limit of repeating the static key among the members with unmet demand.
 
-    Each pass satisfies at least one more member in an interval or leaves it unchanged, so the
-    loop ends after at most one pass for each member.
+    Each pass meets the whole demand of at least one more member in an interval or leaves it
+    unchanged, so the loop ends after at most one pass for each member.
     """
-    satisfied = np.zeros(drawn.shape, dtype=bool)
+    is_covered = np.zeros(drawn.shape, dtype=bool)
     while True:
-        rest = np.maximum(generation - (drawn * satisfied).sum(axis=0), 0.0)
-        open_shares = fractions * ~satisfied
-        offered = _divide(open_shares, open_shares.sum(axis=0)) * rest
-        newly = (open_shares > 0) & (drawn <= offered)
-        if not newly.any():
-            return np.where(satisfied, drawn, offered)
-        satisfied |= newly
+        remaining = np.maximum(generation - (drawn * is_covered).sum(axis=0), 0.0)
+        uncovered_shares = fractions * ~is_covered
+        offered = _divide(uncovered_shares, uncovered_shares.sum(axis=0)) * remaining
+        newly_covered = (uncovered_shares > 0) & (drawn <= offered)
+        if not newly_covered.any():
+            return np.where(is_covered, drawn, offered)
+        is_covered |= newly_covered

@@ -60,7 +60,7 @@ class Statement(msgspec.Struct, frozen=True, kw_only=True):
     corrects, previous_cents
         The number and the total of the statement that this one corrects.
     proof
-        The parties' signed result, if the totals were computed on shares.
+        The parties' signed result, if the totals were computed under MPC.
     issuer, recipient
         The addresses, if the operator has stated them. The parties do not sign them.
     """
@@ -150,7 +150,7 @@ class Bill:
 
     def to_dict(self) -> dict[str, Any]:
         """Return the JSON object that ``veilgrid bill --json`` prints."""
-        terms, meter, statements = self.terms, self.reconciliation, self.statements
+        terms, reconciliation, statements = self.terms, self.reconciliation, self.statements
         return {
             "period": terms.period(),
             "start": terms.horizon.start,
@@ -164,14 +164,14 @@ class Bill:
             "shared_kwh": sum(s.totals.received for s in statements) / MICRO,
             "total": sum(s.total_cents for s in statements) / 100,
             "saving": sum(s.alone_cents - s.total_cents for s in statements) / 100,
-            "substation": meter
+            "substation": reconciliation
             and {
-                "difference_kwh": meter.difference / MICRO,
+                "difference_kwh": reconciliation.difference / MICRO,
                 "absolute_difference_kwh": None
-                if meter.absolute is None
-                else meter.absolute / MICRO,
+                if reconciliation.absolute is None
+                else reconciliation.absolute / MICRO,
             },
-            "remarks": [str(remark) for remark in self.remarks],
+            "remarks": [str(warning) for warning in self.remarks],
         }
 
 
@@ -182,7 +182,7 @@ def to_cents(millionths: Fraction | int) -> int:
 
 
 def _exact(number: float) -> Fraction:
-    """Return the decimal number that a float was written as."""
+    """Return the exact value of a float's shortest decimal representation."""
     return Fraction(repr(float(number)))
 
 
@@ -207,7 +207,8 @@ def make_statement(
 ) -> Statement:
     """Return the statement of a member whose energy lines must add up to ``energy_cents``.
 
-    ``identity`` holds the other fields of `Statement`, such as its number and the member's name.
+    ``other_fields`` holds the remaining fields of `Statement`, such as its number and the member's
+    name.
     """
     lines = []
     for item, (energy, amount) in zip(ENERGY_ITEMS, _energy_items(terms, totals), strict=True):
@@ -226,13 +227,13 @@ def make_statement(
         lines.append(Line("rounding", 0.0, 0.0, rounding))
     rate = _exact(terms.vat_percent) / 100
     vat = to_cents(rate * _CENT * sum(line.cents for line in lines if line.item in TAXED_ITEMS))
-    alone_vat = to_cents(rate * _CENT * to_cents(totals.drawn_value))
+    stand_alone_vat = to_cents(rate * _CENT * to_cents(totals.drawn_value))
     return Statement(
         totals=totals,
         lines=tuple(lines),
         vat_cents=vat,
         total_cents=sum(line.cents for line in lines) + vat,
-        alone_cents=to_cents(totals.drawn_value - totals.fed_in_value) + alone_vat,
+        alone_cents=to_cents(totals.drawn_value - totals.fed_in_value) + stand_alone_vat,
         **identity,
     )
 

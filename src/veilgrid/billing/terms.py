@@ -35,6 +35,8 @@ class BillingTerms(msgspec.Struct, frozen=True, kw_only=True):
 
     Attributes
     ----------
+    key
+        The sharing key: the rule that allocates the feed-in to the members.
     buy, sell : (interval,), currency per kWh
         The tariff for energy that is not shared.
     community_price : currency per kWh
@@ -47,7 +49,7 @@ class BillingTerms(msgspec.Struct, frozen=True, kw_only=True):
     power_max_kw
         The largest average power that a reading may represent.
     party_keys
-        The verification keys of the MPC parties; empty if the bill is computed in the open.
+        The verification keys of the MPC parties; empty if the bill is computed in plaintext.
     """
 
     format: str = TERMS_FORMAT
@@ -89,7 +91,7 @@ class BillingTerms(msgspec.Struct, frozen=True, kw_only=True):
         return reduced
 
     def months(self) -> list[float]:
-        """Return each membership's length in calendar months; each day of a month counts alike."""
+        """Return each membership's length in calendar months; a month's days count equally."""
         horizon = self.horizon
         per_day = timedelta(days=1) / timedelta(minutes=horizon.interval_minutes)
         days = [time.date() for time in horizon.local_times()]

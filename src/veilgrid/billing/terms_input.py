@@ -32,7 +32,7 @@ from veilgrid.tables.units import Unit, unit_of
 
 _AMOUNT: Final = re.compile(r"\s*([-+]?(?:\d+(?:[.,]\d*)?|[.,]\d+))\s*(.*?)\s*")
 _HARD_PRICE_MAX: Final = 10.0
-"""No typical price per kWh is higher than this in one of the hard currencies."""
+"""No typical price per kWh is higher than this in a currency such as EUR, USD or GBP."""
 _PRICE_MAX: Final = 50_000.0
 _MEMBER_COLUMNS: Final = {
     "member": ("name", "site", "bus", "participant", "mitglied"),

@@ -49,17 +49,19 @@ def infer_horizon(
     Raises
     ------
     InputError
-        If the times cannot be read or have two meanings.
+        If the times cannot be read or are ambiguous.
     """
     if not table.rows:
         raise InputError([Finding(table.file, "has no rows of readings")])
     column, labels = time_labels(table)
     times = _parse(table, column, labels, first_day)
-    clock = _named_zone(zone) if zone else _zone_of_offsets(times)
-    moments = sorted({(t if t.tzinfo else t.replace(tzinfo=clock)).astimezone(UTC) for t in times})
-    steps = Counter(later - earlier for earlier, later in pairwise(moments))
-    step = min(steps, key=lambda step: (-steps[step], step), default=_SINGLE_ROW)
-    if not steps:
+    time_zone = _named_zone(zone) if zone else _zone_of_offsets(times)
+    moments = sorted(
+        {(t if t.tzinfo else t.replace(tzinfo=time_zone)).astimezone(UTC) for t in times}
+    )
+    step_counts = Counter(later - earlier for earlier, later in pairwise(moments))
+    step = min(step_counts, key=lambda step: (-step_counts[step], step), default=_SINGLE_ROW)
+    if not step_counts:
         notes.remark(table.file, "has a single time; its interval is taken to last 15 minutes")
     if step % timedelta(minutes=1) or step > timedelta(minutes=minutes_max):
         problem = f"has a row every {step / timedelta(minutes=1):g} minutes"
@@ -67,26 +69,26 @@ def infer_horizon(
         raise InputError([Finding(table.file, problem, advice)])
     start, end = moments[0], moments[-1] + step
     at_midnight = [
-        moment.astimezone(clock).time() == time() for moment in (start - step, end - step)
+        moment.astimezone(time_zone).time() == time() for moment in (start - step, end - step)
     ]
     if column == "end" or all(at_midnight):  # The rows are labelled with their intervals' ends.
         start, end = start - step, end - step
     if first_day is not None:
-        start = datetime.combine(first_day, time(), clock).astimezone(UTC)
+        start = datetime.combine(first_day, time(), time_zone).astimezone(UTC)
     if last_day is not None:
-        end = datetime.combine(last_day + _DAY, time(), clock).astimezone(UTC)
+        end = datetime.combine(last_day + _DAY, time(), time_zone).astimezone(UTC)
     count = -((start - end) // step)
     if not 0 < count <= _INTERVALS_MAX or start > moments[-1] or end <= moments[0] - step:
         first, last = (
-            f"{moment.astimezone(clock):%Y-%m-%d}" for moment in (moments[0], moments[-1])
+            f"{moment.astimezone(time_zone):%Y-%m-%d}" for moment in (moments[0], moments[-1])
         )
         problem = f"has readings from {first} to {last}, which do not give a period to bill"
         raise InputError([Finding(table.file, problem, "check the dates, --from and --to")])
     return Horizon(
-        start=start.astimezone(clock).isoformat(),
+        start=start.astimezone(time_zone).isoformat(),
         interval_minutes=step // timedelta(minutes=1),
         interval_count=count,
-        time_zone=clock.key if isinstance(clock, ZoneInfo) else "",
+        time_zone=time_zone.key if isinstance(time_zone, ZoneInfo) else "",
     )
 
 

@@ -1,6 +1,6 @@
-"""Each member's totals for a period, computed in the open.
+"""Each member's totals for a period, computed in plaintext.
 
-Totals are all that a statement needs, and all that the computation on shares reveals. They are
+Totals are all that a statement needs, and all that billing under MPC reveals. They are
 integers in millionths of a kWh or of the currency.
 """
 
@@ -30,7 +30,7 @@ class Totals(msgspec.Struct, frozen=True):
     Attributes
     ----------
     drawn, fed_in, received, supplied
-        Energy at the member's meter, and the parts of it that were shared.
+        The import and the feed-in at the member's meter, and the part of each that was shared.
     drawn_value, received_value
         The value of the energy drawn and received at the tariff's buying price.
     fed_in_value, supplied_value
@@ -54,7 +54,7 @@ class Reconciliation(msgspec.Struct, frozen=True):
     """The substation's meter minus the sum of the members, in millionths of a kWh.
 
     ``absolute`` adds up the magnitudes of the differences by interval, so that energy which is
-    reported in the wrong interval does not cancel out. It is ``None`` for a bill on shares.
+    reported in the wrong interval does not cancel out. It is ``None`` for a bill under MPC.
     """
 
     difference: int
@@ -82,7 +82,7 @@ def compute_totals(
 ) -> PeriodTotals:
     """Apply the sharing key and add up the period.
 
-    A member without readings is estimated to draw the average of the members with readings in
+    A member without readings is estimated to import the average of the members with readings in
     each interval, and to feed in nothing.
     """
     presence = terms.presence()

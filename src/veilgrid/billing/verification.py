@@ -48,7 +48,7 @@ def verify_statement(
         result.record(_check_proof(statement, terms), "the parties have signed these totals")
     else:
         result.unchecked.append(
-            "the shared energy: the bill was computed in the open, so it has no signed result"
+            "the shared energy: the bill was computed in plaintext, so it has no signed result"
         )
     if series is None:
         result.unchecked.append("the energy drawn and fed in: pass your readings with --readings")
@@ -71,11 +71,11 @@ def _check_amounts(statement: Statement, terms: BillingTerms, row: int) -> list[
         items = sorted({line.item for line in set(expected.lines) ^ set(statement.lines)})
         problems.append(f"these lines do not follow from the totals: {', '.join(items)}")
     for name in ("vat", "total", "alone"):
-        stated, right = (
+        stated, correct = (
             getattr(version, f"{name}_cents") / 100 for version in (statement, expected)
         )
-        if stated != right:
-            problems.append(f"the amount {name} is {stated:.2f}, but should be {right:.2f}")
+        if stated != correct:
+            problems.append(f"the amount {name} is {stated:.2f}, but should be {correct:.2f}")
     for part, whole in ((totals.received, totals.drawn), (totals.supplied, totals.fed_in)):
         if not -_TOLERANCE <= part <= whole + _TOLERANCE:
             problems.append("the shared energy exceeds the metered energy, or is negative")

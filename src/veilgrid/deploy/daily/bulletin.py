@@ -2,8 +2,11 @@
 
 1. The operator publishes the :class:`DayInputs`: horizon, prices, limit and membership.
 2. Each site process answers with a :class:`Declaration` of its devices' public structure.
-3. From the answers, the operator builds the public parameters of the secure computation, which
-   files and fields call the *register*. It publishes them with the inputs as the :class:`Bulletin`.
+3. From the declarations, the operator builds the public parameters of the secure computation. It
+   publishes them together with its own inputs as the :class:`Bulletin`.
+
+File names and configuration keys call these daily inputs the *bulletin*, and the public parameters
+the *register*.
 """
 
 from typing import Final, Literal, TypeVar
@@ -18,17 +21,19 @@ T = TypeVar("T", bound=msgspec.Struct)
 
 
 class DayInputs(msgspec.Struct, frozen=True, kw_only=True):
-    """The public inputs of one planning run.
+    """The operator's public inputs to one planning run.
 
     Attributes
     ----------
-    turn, name
-        Slug of the planning run, and name of the scenario.
+    turn
+        The ID of the planning run, such as 2026-06-01, or 2026-06-01-1400 for a re-plan.
+    name
+        The name of the scenario.
     directory
         Text of the membership file at gate closure.
     buy, sell : (interval,), currency/MWh
     limit_mw : (interval,)
-        Limit on the exchange at the substation; inf where there is none.
+        Limit on the power flow through the substation; inf where there is none.
     estimated
         For ``buy`` and ``sell``, the intervals whose price is an estimate.
     """
@@ -68,7 +73,7 @@ class Declaration(msgspec.Struct, frozen=True):
 
 
 class Bulletin(msgspec.Struct, frozen=True, kw_only=True):
-    """The inputs and public parameters of a run, and the reason why each absentee is left out."""
+    """The inputs and public parameters of a run, and the reason for each excluded site process."""
 
     inputs: DayInputs
     register: bytes
@@ -76,7 +81,7 @@ class Bulletin(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Request(msgspec.Struct, frozen=True, kw_only=True, tag=True):
-    """A request for a run's bulletin, for a renewed certificate, or to join or leave.
+    """A request for a run's daily inputs, for a renewed certificate, or to join or leave.
 
     Attributes
     ----------
@@ -92,7 +97,7 @@ class Request(msgspec.Struct, frozen=True, kw_only=True, tag=True):
 
 
 class Response(msgspec.Struct, frozen=True, kw_only=True, tag=True):
-    """The operator's answer; it is empty while a run has not been opened."""
+    """The operator's response; it is empty until the inputs of the run have been collected."""
 
     inputs: DayInputs | None = None
     bulletin: Bulletin | None = None

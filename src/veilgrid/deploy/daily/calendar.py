@@ -1,4 +1,4 @@
-"""Move a typical day to a date: true day length, and every value at its wall-clock time."""
+"""Move a typical day's scenario to a date, keeping wall-clock times across DST changes."""
 
 from collections.abc import Mapping
 from dataclasses import fields, is_dataclass, replace
@@ -26,8 +26,8 @@ def horizon_on(typical: Horizon, day: str, zone: str, *, keep_length: bool = Fal
     )
     start = datetime.combine(date.fromisoformat(day), first.time(), zoned.zone)
     length = (start + (last - first)).astimezone(UTC) - start.astimezone(UTC)
-    count, rest = divmod(length, timedelta(minutes=typical.interval_minutes))
-    if keep_length or rest or count < 1:
+    count, remainder = divmod(length, timedelta(minutes=typical.interval_minutes))
+    if keep_length or remainder or count < 1:
         count = typical.interval_count
     return replace(zoned, start=start.isoformat(), interval_count=count)
 
@@ -46,14 +46,14 @@ def moved(scenario: Scenario, horizon: Horizon) -> Scenario:
     """Return the scenario on another horizon, its series and windows at the same clock times."""
     source = scenario.horizon
     index = source_intervals(source, horizon)
-    wall, target_wall = _wall_minutes(source), np.maximum.accumulate(_wall_minutes(horizon))
+    source_wall, target_wall = _wall_minutes(source), np.maximum.accumulate(_wall_minutes(horizon))
 
     def boundary(interval: int) -> int:
         if interval > source.interval_count:  # A daily window that ends on the next day.
             return horizon.days_later(boundary(source.days_later(interval, -1)), 1)
         if interval == source.interval_count:
             return horizon.interval_count
-        return int(np.searchsorted(target_wall, wall[interval]))
+        return int(np.searchsorted(target_wall, source_wall[interval]))
 
     def convert(name: str, value: Any) -> Any:
         if isinstance(value, np.ndarray) and value.shape[-1:] == (source.interval_count,):
@@ -99,13 +99,15 @@ def scenario_on(
     except InputError as error:
         if horizon.interval_count == typical.horizon.interval_count:
             raise
-        ordinary = replace(horizon, interval_count=typical.horizon.interval_count, time_zone="")
+        standard_day = replace(horizon, interval_count=typical.horizon.interval_count, time_zone="")
         try:
-            return moved(with_tables(moved(typical, ordinary)), horizon)
+            return moved(with_tables(moved(typical, standard_day)), horizon)
         except InputError:
             raise error from None
-    remarks = tuple(remark for remark in dated.remarks if "clocks change, and" not in str(remark))
-    return replace(dated, remarks=remarks)
+    warnings = tuple(
+        warning for warning in dated.remarks if "clocks change, and" not in str(warning)
+    )
+    return replace(dated, remarks=warnings)
 
 
 def states_price_unit(typical: Scenario, horizon: Horizon, files: Mapping[str, bytes]) -> bool:

@@ -87,9 +87,15 @@ class InputCollector:
                 f"{gaps.sum()} of {len(gaps)} {name} prices of {horizon.start[:10]} are estimated "
                 f"from {origin}: {reason}"
             )
-        size, typical_size = float(np.abs(values).mean()), float(np.abs(typical).mean())
-        if size and typical_size and not 1 / _IMPLAUSIBLE < size / typical_size < _IMPLAUSIBLE:
-            problem = f"the {name} prices are {size / typical_size:.3g} times the typical ones"
+        mean_price, typical_mean = float(np.abs(values).mean()), float(np.abs(typical).mean())
+        if (
+            mean_price
+            and typical_mean
+            and not 1 / _IMPLAUSIBLE < mean_price / typical_mean < _IMPLAUSIBLE
+        ):
+            problem = (
+                f"the {name} prices are {mean_price / typical_mean:.3g} times the typical ones"
+            )
             self._warnings.append(f"{problem}; check their unit")
         return np.round(values, 9), tuple(np.flatnonzero(gaps).tolist())
 
@@ -117,8 +123,8 @@ class InputCollector:
         except ValueError as error:
             self.can_improve = True
             last = self._history[-1] if self._history else None
-            used = f"that of {last.horizon.start[:10]}" if last else "only the network's rating"
-            self._warnings.append(f"the network limit is unknown, so {used} applies: {error}")
+            fallback = f"that of {last.horizon.start[:10]}" if last else "only the network's rating"
+            self._warnings.append(f"the network limit is unknown, so {fallback} applies: {error}")
             if last is None:
                 return unlimited
             return np.array(last.limit_mw)[source_intervals(last.horizon, horizon)]

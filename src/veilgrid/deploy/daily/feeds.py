@@ -33,7 +33,7 @@ class Rate(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Feed:
-    """Rates in order of precedence, and the unit that their source declares, if any."""
+    """The rates of a data feed in order of precedence, and the unit that it declares, if any."""
 
     rates: Sequence[Rate]
     unit: str = ""
@@ -73,14 +73,16 @@ def interval_values(rates: Sequence[Rate], horizon: Horizon, *, lowest: bool = F
 
 def price_factor(unit: str, currency: str) -> float:
     """Return the factor that converts prices in a unit such as ``ct/kWh`` to currency/MWh."""
-    money, _, energy = unit.replace(" ", "").rpartition("/")
-    if energy.lower() not in _PER_MWH:
+    currency_unit, _, energy_unit = unit.replace(" ", "").rpartition("/")
+    if energy_unit.lower() not in _PER_MWH:
         raise ValueError(f'the price unit {unit!r} is unknown; set unit = "{currency}/kWh"')
-    if money.lower() in _CENTS:
-        return _PER_MWH[energy.lower()] / 100.0
-    if money and currency.upper() not in _SYMBOLS.get(money, (money.upper(),)):
-        raise ValueError(f"the prices are in {money}, but the community uses {currency}")
-    return _PER_MWH[energy.lower()]
+    if currency_unit.lower() in _CENTS:
+        return _PER_MWH[energy_unit.lower()] / 100.0
+    if currency_unit and currency.upper() not in _SYMBOLS.get(
+        currency_unit, (currency_unit.upper(),)
+    ):
+        raise ValueError(f"the prices are in {currency_unit}, but the community uses {currency}")
+    return _PER_MWH[energy_unit.lower()]
 
 
 def power_factor(unit: str) -> float:
@@ -146,7 +148,7 @@ def _energy_charts(document: Any) -> Feed:
 
 
 def _steps(times: Sequence[float], values: Sequence[Any]) -> list[Rate]:
-    """Return rates from start times; each is as long as its shorter gap, so holes stay holes."""
+    """Return rates from start times; each lasts its shorter spacing, so gaps are not filled."""
     gaps = [3600.0, *(later - earlier for earlier, later in pairwise(times)), 3600.0]
     if min(gaps) <= 0 or len(times) != len(values):
         raise ValueError("the times do not ascend, or there is not one value for each")
@@ -165,10 +167,10 @@ def _entsoe(body: bytes) -> Feed:
     for series in root.iterfind("{*}TimeSeries"):
         if series.findtext("{*}contract_MarketAgreement.type", "A01") != "A01":
             continue  # An intraday auction.
-        money, energy = (
+        currency_unit, energy_unit = (
             series.findtext(f"{{*}}{name}_Unit.name") for name in ("currency", "price_Measure")
         )
-        units.add(f"{money or ''}/{energy or 'MWh'}")
+        units.add(f"{currency_unit or ''}/{energy_unit or 'MWh'}")
         auction = int(
             series.findtext("{*}classificationSequence_AttributeInstanceComponent.position", "1")
         )

@@ -27,30 +27,30 @@ from veilgrid.scenario.folders import open_scenario
 _UNREACHABLE: Final = "the operator is unreachable"
 _POLL_S: Final = 1.0
 _OPERATOR_TIMEOUTS: Final = 10
-"""After this many timeouts without the operator, the previous bulletin is used again."""
+"""After this many timeouts without the operator, the previous daily inputs are reused."""
 _log = logging.getLogger("veilgrid.node")
 
 
 def fetch_bulletin(settings: Settings, turn: Turn, pause: Pause) -> Bulletin:
-    """Return the bulletin of a run, after declaring this process's sites if it has any."""
-    bulletin = load_record(settings, turn.slug, Bulletin)
+    """Return the daily inputs of a run, after declaring this process's sites if it has any."""
+    daily_inputs = load_record(settings, turn.slug, Bulletin)
     operator = next(entry.node for entry in settings.deployment.process if entry.role == "operator")
     timeout_s = _OPERATOR_TIMEOUTS * settings.deployment.patience_s
-    declaration, last_error, contact_s = None, "", time.monotonic()
-    while bulletin is None:
+    declaration, last_error, last_contact_s = None, "", time.monotonic()
+    while daily_inputs is None:
         try:
             request = Request(kind="day", turn=turn.slug, declaration=declaration)
             response = call_operator(settings, request)
         except Unreachable as error:
-            if time.monotonic() - contact_s > timeout_s and (
-                bulletin := _reuse_bulletin(settings, turn)
+            if time.monotonic() - last_contact_s > timeout_s and (
+                daily_inputs := _reuse_bulletin(settings, turn)
             ):
                 break
             pause(_POLL_S, {operator: str(error)})
             continue
-        contact_s, inputs = time.monotonic(), response.inputs
+        last_contact_s, inputs = time.monotonic(), response.inputs
         if response.bulletin is not None and response.bulletin.inputs.turn == turn.slug:
-            bulletin = response.bulletin
+            daily_inputs = response.bulletin
             break
         if inputs and settings.me.role == "site" and not (declaration and declaration.sites):
             try:
@@ -61,8 +61,8 @@ def fetch_bulletin(settings: Settings, turn: Turn, pause: Pause) -> Bulletin:
                     last_error = str(error)
                     _log.error("%s: %s", turn.name, error)
         pause(_POLL_S, {operator: response.error} if response.error else {})
-    save_record(settings, turn.slug, bulletin)
-    return bulletin
+    save_record(settings, turn.slug, daily_inputs)
+    return daily_inputs
 
 
 def _declare_sites(settings: Settings, turn: Turn, inputs: DayInputs) -> Declaration:
@@ -73,9 +73,9 @@ def _declare_sites(settings: Settings, turn: Turn, inputs: DayInputs) -> Declara
 
 
 def _reuse_bulletin(settings: Settings, turn: Turn) -> Bulletin | None:
-    """Return the latest bulletin that fits the length of this day, moved to its date."""
-    for slug in reversed(earlier_turns(settings, turn)):
-        last = load_record(settings, slug, Bulletin)
+    """Return the latest daily inputs that fit the length of this day, moved to its date."""
+    for run_id in reversed(earlier_turns(settings, turn)):
+        last = load_record(settings, run_id, Bulletin)
         if last is None:
             continue
         horizon = horizon_on(last.inputs.horizon, turn.day, settings.deployment.zone)

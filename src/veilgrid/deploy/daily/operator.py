@@ -1,4 +1,8 @@
-"""The operator's side of the daily inputs: publish them, collect declarations, answer members."""
+"""The operator's server for the daily inputs: prices, limits, members and public parameters.
+
+At each gate closure it publishes the prices and collects from each site process a *declaration*,
+which is the public structure of its optimisation problem. It then publishes the public parameters.
+"""
 
 import logging
 import math
@@ -40,7 +44,7 @@ from veilgrid.scenario.folders import open_scenario
 from veilgrid.sealed.register_file import Registered
 
 Pause = Callable[[float, dict[str, str]], None]
-"""Waits some seconds for the named processes, and raises when the run has to be given up."""
+"""Waits some seconds for the named processes, and raises when the run has to be abandoned."""
 _SLUG: Final = re.compile(r"\d{4}-\d\d-\d\d(-\d{4})?")
 _RETRY_S: Final = 60.0
 _POLL_S: Final = 0.2
@@ -48,12 +52,12 @@ _log = logging.getLogger("veilgrid.node")
 
 
 class BulletinService:
-    """The operator's service that opens each planning run and answers the other processes.
+    """Publishes the daily inputs of each planning run, and handles the other processes' requests.
 
     Parameters
     ----------
     read
-        Returns the current settings, so that a change of membership counts without a restart.
+        Returns the current settings, so that a change of membership applies without a restart.
     clock
         Measures the timeout for declarations, in seconds.
     """
@@ -100,27 +104,31 @@ class BulletinService:
         )
 
     def open(self, turn: Turn, pause: Pause, *, retries: bool = True) -> Bulletin:
-        """Return the bulletin of a run, making it first if this has not been done yet."""
+        """Return the daily inputs of a run, after building and storing them if necessary."""
         settings = self._read()
-        if (bulletin := load_record(settings, turn.slug, Bulletin)) is not None:
-            return bulletin
+        if (daily_inputs := load_record(settings, turn.slug, Bulletin)) is not None:
+            return daily_inputs
         with self._lock:
             self._turn, self._callers = turn.slug, {}
         inputs = load_record(settings, turn.slug, DayInputs)
         if inputs is None:
             inputs = _collect(settings, turn, pause, retries=retries)
             save_record(settings, turn.slug, inputs)
-        declarations, left_out = self._gather(settings, inputs, pause)
-        base = Registered.read(settings.read_public_parameters(), str(settings.register_path))
+        declarations, excluded = self._gather(settings, inputs, pause)
+        base_parameters = Registered.read(
+            settings.read_public_parameters(), str(settings.register_path)
+        )
         sites = [site for declaration in declarations for site in declaration.sites]
         typical = open_scenario(settings.deployment_path.parent / PUBLIC)
         processes = announced_deployment(settings, inputs).process
-        absent = [bus for entry in processes if entry.node in left_out for bus in entry.buses]
+        absent = [bus for entry in processes if entry.node in excluded for bus in entry.buses]
         reserve_kw = dict.fromkeys(absent, settings.deployment.absent_reserve_kw)
-        register = build_register(typical, base, inputs, sites, reserve_kw).octets()
-        bulletin = Bulletin(inputs=inputs, register=register, left_out=left_out)
-        save_record(settings, turn.slug, bulletin)
-        return bulletin
+        encoded_parameters = build_register(
+            typical, base_parameters, inputs, sites, reserve_kw
+        ).octets()
+        daily_inputs = Bulletin(inputs=inputs, register=encoded_parameters, left_out=excluded)
+        save_record(settings, turn.slug, daily_inputs)
+        return daily_inputs
 
     def _gather(
         self, settings: Settings, inputs: DayInputs, pause: Pause
@@ -132,20 +140,22 @@ class BulletinService:
         deadline = math.inf
         while True:
             with self._lock:
-                callers = dict(self._callers)
+                declarations = dict(self._callers)
             problems = {
                 site.node: problem
                 for site in sites
-                if (problem := _exclusion_reason(site, callers.get(site.node), inputs))
+                if (problem := _exclusion_reason(site, declarations.get(site.node), inputs))
             }
-            valid = [d for site in sites if site.node not in problems and (d := callers[site.node])]
-            is_flexible = any(site.range_mw for answer in valid for site in answer.sites)
-            has_parties = len(parties & callers.keys()) >= parties_needed(deployment)
+            valid = [
+                d for site in sites if site.node not in problems and (d := declarations[site.node])
+            ]
+            is_flexible = any(site.range_mw for declaration in valid for site in declaration.sites)
+            has_parties = len(parties & declarations.keys()) >= parties_needed(deployment)
             if is_flexible and has_parties:
                 deadline = min(deadline, self._clock() + deployment.patience_s)
             if is_flexible and (not problems or self._clock() >= deadline):
                 return valid, problems
-            absent = dict.fromkeys(sorted(parties - callers.keys()), "it has not called")
+            absent = dict.fromkeys(sorted(parties - declarations.keys()), "it has not connected")
             pause(_POLL_S, problems | absent or {"sites": "none has a flexible device"})
 
 
@@ -183,11 +193,11 @@ def _exclusion_reason(
 def _collect(settings: Settings, turn: Turn, pause: Pause, *, retries: bool) -> DayInputs:
     """Read the sources until they are complete or the time for retries is over."""
     folder = settings.deployment_path.parent
-    directory = settings.deployment_path.read_text(encoding="utf-8")
+    membership_text = settings.deployment_path.read_text(encoding="utf-8")
     typical = open_scenario(folder / PUBLIC)
-    stored = (load_record(settings, slug, DayInputs) for slug in earlier_turns(settings, turn))
+    stored = (load_record(settings, run_id, DayInputs) for run_id in earlier_turns(settings, turn))
     history = [inputs for inputs in stored if inputs is not None]
-    began_s = time.time()
+    started_s = time.time()
     while True:
         try:
             config, problems = read_inputs_file(folder / INPUTS), []
@@ -195,8 +205,10 @@ def _collect(settings: Settings, turn: Turn, pause: Pause, *, retries: bool) -> 
             _log.error("%s", error)
             config, problems = InputsFile(), [f"the operator's {INPUTS} is invalid and ignored"]
         collector = InputCollector(config, folder, typical, history)
-        inputs = collector.collect(turn, settings.deployment.zone, directory)
-        left_s = began_s + 60.0 * config.retry_minutes - time.time()
-        if not (collector.can_improve and retries and not turn.since and left_s > 0):
+        inputs = collector.collect(turn, settings.deployment.zone, membership_text)
+        remaining_s = started_s + 60.0 * config.retry_minutes - time.time()
+        if not (collector.can_improve and retries and not turn.since and remaining_s > 0):
             return msgspec.structs.replace(inputs, warnings=(*problems, *inputs.warnings))
-        pause(min(_RETRY_S, left_s), {INPUTS: f"retrying, else {'; '.join(inputs.warnings)}"})
+        pause(
+            min(_RETRY_S, remaining_s), {INPUTS: f"retrying, or else {'; '.join(inputs.warnings)}"}
+        )

@@ -1,4 +1,8 @@
-"""Build a planning run's public parameters from the daily inputs and the members' declarations."""
+"""Build a planning run's public parameters from the operator's inputs and the declarations.
+
+A member's *declaration* holds the sparsity pattern (`Shape`) of each of its sites' optimisation
+problems and a coarse range of power, but no coefficients.
+"""
 
 import math
 from collections.abc import Collection, Mapping, Sequence
@@ -48,7 +52,7 @@ def declare(scenario: Scenario, buses: Collection[str]) -> Declaration:
 
 
 def shape_of(site: DeclaredSite, interval_count: int) -> Shape:
-    """Return the shape that a member has declared.
+    """Return the sparsity pattern that a member has declared.
 
     Raises
     ------
@@ -107,23 +111,23 @@ def build_register(
     in for the site's devices, which the operator does not know. The network limits keep room for
     an import or export of ``reserve_kw`` at the buses whose demand is unknown.
     """
-    stand_ins = tuple(
+    proxy_generators = tuple(
         Generator(name=site.name, bus=BusId(site.name), p_max_mw=site.range_mw)
         for site in sites
         if site.range_mw
     )
-    network, narrower = _apply_limit(typical.network, np.array(inputs.limit_mw))
+    network, rating_reduction = _apply_limit(typical.network, np.array(inputs.limit_mw))
     day = replace(
         moved(typical, inputs.horizon),
         network=network,
-        devices=stand_ins,
+        devices=proxy_generators,
         buy=np.array(inputs.buy),
         sell=np.array(inputs.sell),
     ).day()
     limits = Limits.of(network).by_interval(day.interval_count)
-    if narrower.any():
-        low, high, rating = limits.correction or np.zeros((3, *narrower.shape))
-        limits = replace(limits, correction=Correction(low, high, rating + narrower))
+    if rating_reduction.any():
+        low, high, rating = limits.correction or np.zeros((3, *rating_reduction.shape))
+        limits = replace(limits, correction=Correction(low, high, rating + rating_reduction))
     unknown_kw = np.array([(reserve_kw or {}).get(bus.name, 0.0) for bus in network.buses])
     if unknown_kw.any():
         margins = absence_margins(limits, unknown_kw / (1e3 * network.base_mva))
@@ -136,16 +140,16 @@ def build_register(
 
 
 def _apply_limit(network: Network, limit_mw: Floats) -> tuple[Network, Floats]:
-    """Return the network, and what the limit takes off its ratings, (bus, interval), per-unit."""
-    narrower = np.zeros((len(network.buses), len(limit_mw)))
+    """Return the network, and the reduction of its ratings by the limit (bus, interval; p.u.)."""
+    rating_reduction = np.zeros((len(network.buses), len(limit_mw)))
     if np.isinf(limit_mw).all():
-        return network, narrower
+        return network, rating_reduction
     (feeder,) = (branch for branch in network.branches if branch.parent == network.slack_bus)
     rating = feeder.rating_mva
     if math.isinf(rating):
         rating = 100.0 * (float(limit_mw[np.isfinite(limit_mw)].max()) or network.base_mva)
     bus = [value.name for value in network.buses].index(feeder.child)
-    narrower[bus] = np.maximum(rating - limit_mw, 0.0) / network.base_mva
+    rating_reduction[bus] = np.maximum(rating - limit_mw, 0.0) / network.base_mva
     rated = replace(feeder, rating_mva=rating)
     branches = tuple(rated if branch is feeder else branch for branch in network.branches)
-    return replace(network, branches=branches), narrower
+    return replace(network, branches=branches), rating_reduction

@@ -110,7 +110,7 @@ def read_source(
     Raises
     ------
     ValueError
-        The source gives nothing. The message holds no URL, because every member may see it.
+        The source cannot be read. The message holds no URL, because every member may see it.
     """
     try:
         parts = list(_read(source, quantity, folder, typical, horizon))
@@ -136,10 +136,10 @@ def _read(
 ) -> Iterator[Floats]:
     is_limit = quantity == "limit"
 
-    def convert(rates: list[Rate], declared: str) -> list[Rate]:
+    def convert(rates: list[Rate], declared_unit: str) -> list[Rate]:
         if not rates:
             return []
-        unit = source.unit or declared
+        unit = source.unit or declared_unit
         factor = power_factor(unit) if is_limit else price_factor(unit, typical.currency)
         return [rate._replace(value=factor * rate.value) for rate in rates]
 
@@ -187,7 +187,9 @@ def _read(
 
 def _fill_placeholders(address: str, horizon: Horizon, token: str) -> str:
     """Replace the placeholders of an address."""
-    start, end = (horizon.local_time(at).astimezone(UTC) for at in (0, horizon.interval_count))
+    start, end = (
+        horizon.local_time(interval).astimezone(UTC) for interval in (0, horizon.interval_count)
+    )
     values = {
         "date": horizon.start[:10],
         "start": f"{start:%Y-%m-%dT%H:%MZ}",

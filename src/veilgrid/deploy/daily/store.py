@@ -1,4 +1,8 @@
-"""The inputs and bulletins that a process keeps, so that a restart continues the same run."""
+"""Persist the daily inputs of each planning run, so that a restarted process resumes the same run.
+
+File names and configuration keys call the daily inputs the *bulletin*, and the public parameters of
+the secure computation the *register*.
+"""
 
 import hashlib
 import json
@@ -23,7 +27,7 @@ T = TypeVar("T", DayInputs, Bulletin)
 
 
 def load_record(settings: Settings, turn: str, kind: type[T]) -> T | None:
-    """Return the stored inputs or bulletin of a run, given by its slug."""
+    """Return the stored operator inputs or complete daily inputs of a run; None if absent."""
     path = _path(settings, turn, kind)
     try:
         return msgspec.msgpack.decode(path.read_bytes(), type=kind)
@@ -34,12 +38,12 @@ def load_record(settings: Settings, turn: str, kind: type[T]) -> T | None:
 
 
 def save_record(settings: Settings, turn: str, record: DayInputs | Bulletin) -> None:
-    """Store the inputs or the bulletin of a run."""
+    """Store the operator inputs or the complete daily inputs of a run."""
     _write(_path(settings, turn, type(record)), msgspec.msgpack.encode(record))
 
 
 def earlier_turns(settings: Settings, turn: Turn) -> list[str]:
-    """Return the slugs of the most recent runs before a turn, oldest first."""
+    """Return the IDs of the most recent runs before the given one, oldest first."""
     names = sorted(path.name for path in (settings.state_folder / BULLETINS).glob("*"))
     return [name for name in names if name < turn.slug][-_HISTORY:]
 
@@ -77,11 +81,11 @@ def membership_changes(
 ) -> tuple[list[str], list[str]]:
     """Return notices of members that joined or left since the last run, and warnings of new keys.
 
-    The operator decides who is a member. A site with a new key may be the operator's impostor,
-    whose input would then hide nobody.
+    The operator decides who is a member. A site with a new key may be impersonated by the operator,
+    in which case its input would not help to hide the others in a sum.
     """
     earlier = (
-        load_record(settings, slug, Bulletin) for slug in earlier_turns(settings, turn)[::-1]
+        load_record(settings, run_id, Bulletin) for run_id in earlier_turns(settings, turn)[::-1]
     )
     last = next(filter(None, earlier), None)
     previous = settings.deployment
@@ -102,10 +106,10 @@ def membership_changes(
 
 
 def settings_for_run(settings: Settings, turn: Turn, bulletin: Bulletin) -> Settings:
-    """Return the settings of a run, with the bulletin's membership and public parameters.
+    """Return the settings of a run, with the membership and public parameters published for it.
 
     The session name is a digest of the membership file, which names the parameters' digest. So
-    processes to which the operator has sent different bulletins do not talk to each other.
+    processes to which the operator has sent different daily inputs do not talk to each other.
     """
     announced_deployment(settings, bulletin.inputs)
     path = settings.state_folder / BULLETINS / turn.slug / DEPLOYMENT

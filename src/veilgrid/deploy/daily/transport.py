@@ -1,6 +1,6 @@
 """One signed request and one signed response over TLS, between a process and the operator.
 
-The client shows no certificate, because its own may have expired; its signature identifies it.
+The client presents no certificate, because its own may have expired; its signature identifies it.
 """
 
 import contextlib
@@ -29,7 +29,7 @@ _CLIENTS_MAX: Final = 256
 
 
 def call_operator(settings: Settings, request: Request) -> Response:
-    """Send a request to the operator's bulletin service and verify the response.
+    """Send a request to the operator's server for daily inputs and verify the response.
 
     Raises
     ------
@@ -62,13 +62,13 @@ def _exchange(
     try:
         context = trusting(authority.read_text(encoding="ascii") if authority else None)
         with (
-            socket.create_connection(address, _TIMEOUT_S) as plain,
-            context.wrap_socket(plain) as link,
+            socket.create_connection(address, _TIMEOUT_S) as tcp_socket,
+            context.wrap_socket(tcp_socket) as connection,
         ):
-            if authority and identity_of(link.getpeercert()).node not in operator_key:
+            if authority and identity_of(connection.getpeercert()).node not in operator_key:
                 raise Unreachable(f"{where} has the certificate of another process")
-            _send(link, message)
-            data = _receive(link, _RESPONSE_MAX, _DOWNLOAD_S)
+            _send(connection, message)
+            data = _receive(connection, _RESPONSE_MAX, _DOWNLOAD_S)
         return verify_message(data, Response, operator_key)[1]
     except (OSError, ValueError) as error:
         raise Unreachable(f"{where} {connection_problem(error)}") from None
@@ -76,7 +76,7 @@ def _exchange(
 
 @contextlib.contextmanager
 def serving(settings: Settings, respond: Callable[[bytes], bytes]) -> Iterator[None]:
-    """Answer requests on the bulletin port from background threads.
+    """Serve requests on the port for daily inputs (``bulletin_port``) from background threads.
 
     Raises
     ------
@@ -93,8 +93,10 @@ def serving(settings: Settings, respond: Callable[[bytes], bytes]) -> Iterator[N
             with contextlib.suppress(OSError, VeilgridError), contextlib.ExitStack() as stack:
                 stack.callback(slots.release)
                 context = settings.credentials.open_context()  # It may have been renewed.
-                link = stack.enter_context(context.wrap_socket(self.request, server_side=True))
-                _send(link, respond(_receive(link, _REQUEST_MAX, _TIMEOUT_S)))
+                connection = stack.enter_context(
+                    context.wrap_socket(self.request, server_side=True)
+                )
+                _send(connection, respond(_receive(connection, _REQUEST_MAX, _TIMEOUT_S)))
 
     class Server(socketserver.ThreadingTCPServer):
         address_family = socket.AF_INET6 if ":" in settings.listen_host else socket.AF_INET

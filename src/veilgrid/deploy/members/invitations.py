@@ -67,7 +67,7 @@ class IssuedInvitation(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def encode_invitation(invitation: MemberInvitation) -> str:
-    """Return an invitation as one word that needs no quoting in a shell."""
+    """Return an invitation as one token that needs no quoting in a shell."""
     encoded = base64.urlsafe_b64encode(msgspec.msgpack.encode(invitation))
     return _TOKEN_PREFIX + encoded.decode().rstrip("=")
 
@@ -88,7 +88,7 @@ def decode_invitation(token: str) -> MemberInvitation:
             return invitation
     except (ValueError, msgspec.DecodeError):
         pass
-    advice = f"paste the whole word that begins with {_TOKEN_PREFIX}"
+    advice = f"paste the whole token that begins with {_TOKEN_PREFIX}"
     raise InputError([Finding("--invitation", "is incomplete or not an invitation", advice)])
 
 

@@ -1,4 +1,7 @@
-"""Join a running deployment with an invitation: send a request and install the bundle."""
+"""Join a running deployment with an invitation: send a request and install the bundle.
+
+The *bundle* is the operator's response: an archive with the member's certificate and configuration.
+"""
 
 from pathlib import Path
 

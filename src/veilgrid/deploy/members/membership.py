@@ -1,6 +1,7 @@
-"""Add and remove members of a running deployment; a change counts from the next gate closure.
+"""Add and remove members of a running deployment; changes apply from the next gate closure.
 
-A bus without a member belongs to the operator's own site process, which the member takes it from.
+A bus without a member is *vacant*. It belongs to the operator's own site process until a member
+takes it over. A new member receives a *bundle*: an archive with its certificate and configuration.
 """
 
 import contextlib
@@ -162,13 +163,15 @@ def remove_member(folder: Path, node: str) -> ProcessEntry:
         It is not a member's site process.
     """
     with _lock_membership(folder) as deployment:
-        host = _host_entry(folder, deployment)
+        operator_site = _host_entry(folder, deployment)
         sites = [entry for entry in deployment.process if entry.role == "site"]
-        members = {entry.node: entry for entry in sites if entry != host}
+        members = {entry.node: entry for entry in sites if entry != operator_site}
         if node not in members:
             advice = f"members: {', '.join(members) or 'none'}"
             raise InputError([Finding(node, "is not a member's site process", advice)])
-        entries = _with_buses(deployment.process, host, [*host.buses, *members[node].buses])
+        entries = _with_buses(
+            deployment.process, operator_site, [*operator_site.buses, *members[node].buses]
+        )
         _write_entries(folder, [entry for entry in entries if entry.node != node])
     return members[node]
 
@@ -216,9 +219,9 @@ def _enter_member(
     """Store a request, and move its buses from the operator's site process to the member."""
     (folder / REQUESTS).mkdir(exist_ok=True)
     write_public(folder / REQUESTS / f"{request.organisation}{REQUEST}", encode_request(request))
-    host = _host_entry(folder, deployment)
-    vacant = [bus for bus in host.buses if bus not in entry.buses]
-    _write_entries(folder, [*_with_buses(deployment.process, host, vacant), entry])
+    operator_site = _host_entry(folder, deployment)
+    vacant = [bus for bus in operator_site.buses if bus not in entry.buses]
+    _write_entries(folder, [*_with_buses(deployment.process, operator_site, vacant), entry])
 
 
 def _check_vacancy(
@@ -231,21 +234,23 @@ def _check_vacancy(
 def _conflicts(
     folder: Path, deployment: DeploymentFile, name: str, node: str, buses: Sequence[str]
 ) -> Iterator[Finding]:
-    host, nodes = _host_entry(folder, deployment), {node}
-    earlier = folder / REQUESTS / f"{name}{REQUEST}"
-    if earlier.exists():
-        nodes |= {process.entry.node for process in read_request(earlier).processes}
+    operator_site, nodes = _host_entry(folder, deployment), {node}
+    earlier_request = folder / REQUESTS / f"{name}{REQUEST}"
+    if earlier_request.exists():
+        nodes |= {process.entry.node for process in read_request(earlier_request).processes}
     if nodes & {entry.node for entry in deployment.process}:
         yield Finding(name, "is a member already", "choose another --name")
     if deployment.attested:
         advice = "set attested = false in deployment.toml on all hosts"
         yield Finding(name, "cannot provide the attestation evidence that is required", advice)
-    for bus in (bus for bus in buses if bus not in host.buses):
-        yield Finding(f"bus {bus}", "is not vacant", f"vacant buses: {', '.join(host.buses)}")
+    for bus in (bus for bus in buses if bus not in operator_site.buses):
+        yield Finding(
+            f"bus {bus}", "is not vacant", f"vacant buses: {', '.join(operator_site.buses)}"
+        )
     if not buses or len(set(buses)) < len(buses):
         yield Finding(name, "names no bus, or the same bus twice")
-    if set(host.buses) <= set(buses):
-        yield Finding(name, f"would leave {host.node} without a bus")
+    if set(operator_site.buses) <= set(buses):
+        yield Finding(name, f"would leave {operator_site.node} without a bus")
 
 
 def _host_entry(folder: Path, deployment: DeploymentFile) -> ProcessEntry:

@@ -1,1 +1,1 @@
-"""The continuous services beside day-ahead planning: forecasts, live control and billing."""
+"""Services that run alongside day-ahead planning: forecasts, real-time control and billing."""

@@ -1,4 +1,4 @@
-"""Billing messages on the service links."""
+"""The billing messages that the operator sends to the MPC parties and the site processes."""
 
 import msgspec
 
@@ -14,7 +14,7 @@ class Account(msgspec.Struct, frozen=True):
 
 
 class BillJob(msgspec.Struct, frozen=True, kw_only=True, tag=True):
-    """The operator starts a billing run; ``accounts`` are by the members' names in the terms."""
+    """The announcement of a billing run; ``accounts`` is keyed by the members' names."""
 
     issued_s: float
     terms: BillingTerms

@@ -1,4 +1,8 @@
-"""Billing runs on the operator's host: start them, store their bills, deliver statements."""
+"""Billing runs on the operator's host: start them, store their bills, deliver statements.
+
+A period is *closed* once its first bill is stored; a later run yields a correction. Each site
+process reports a *version* of its readings of a period, which is the time of their last change.
+"""
 
 import logging
 import math
@@ -33,10 +37,10 @@ from veilgrid.tables.reader import Notes, format_names
 _POLL_S: Final = 2.0
 _RETRY_S: Final = 600.0
 _PROMPT_VERSIONS: Final = 4
-"""After this many versions of a site's readings of a period, a new one counts once a day."""
+"""After this many versions of a site's readings of a period, one new version a day is billed."""
 _DAY_S: Final = 86_400.0
 _NOISE: Final = 2
-"""Two computations of one total may differ by this many millionths."""
+"""Two computations of one total may differ by this many millionths of its unit."""
 _REPEATED: Final = f"The run is repeated when readings change, or in {_RETRY_S / 60:g} minutes."
 _log = logging.getLogger("veilgrid.node")
 
@@ -53,7 +57,7 @@ class _Run:
 
 
 class _UsedVersion(NamedTuple):
-    """The latest version of a site's readings that a run has used, its number, and since when."""
+    """The latest version of a site's readings that a run has used, its count, and its first use."""
 
     version: float
     number: int
@@ -61,7 +65,7 @@ class _UsedVersion(NamedTuple):
 
 
 class OperatorBilling:
-    """Closes the billing periods, with the links and the job table of the operator's service."""
+    """Bills each period that has ended, by running MPC jobs on the operator's `JobHost`."""
 
     def __init__(self, host: JobHost, archive: Archive) -> None:
         self._host, self._directory, self._settings = host, host.directory, host.settings
@@ -120,12 +124,12 @@ class OperatorBilling:
         return []
 
     def _priority(self, period: Period) -> tuple[bool, float]:
-        """Put first bills before corrections, and let repeated runs take turns."""
+        """Put first bills before corrections, and retry periods in round-robin order."""
         record, last = self._records.by_label.get(period.label), self._attempts.get(period.label)
         return record is not None and record.billed is not None, last.started_s if last else 0.0
 
     def _versions(self, label: str, record: PeriodRecord, now_s: float) -> dict[str, float]:
-        """Return the version of each connected site's readings; frequent changes are held back."""
+        """Return the version of each connected site's readings; changes are rate-limited."""
         versions = {}
         for node in record.site_nodes() & self._sites.keys():
             version = self._sites[node].readings.get(label, 0.0)
@@ -144,7 +148,7 @@ class OperatorBilling:
                 used[node] = _UsedVersion(version, last.number + 1, run.started_s)
 
     def _awaited(self, label: str, record: PeriodRecord) -> set[str]:
-        """Return the sites without which a correction is not made yet."""
+        """Return the sites whose readings a correction must wait for, until the wait times out."""
         deployment, now_s = self._settings.deployment, self._host.clock()
         wait_s = max(3600 * deployment.billing_wait_hours, deployment.patience_s)
         if not record.billed or now_s >= self._correction_due_s.setdefault(label, now_s) + wait_s:
@@ -163,13 +167,13 @@ class OperatorBilling:
         versions = self._versions(period.label, record, now_s)
         last = self._attempts.get(period.label)
         if last and now_s < last.started_s + _RETRY_S and versions.items() <= last.versions.items():
-            return []  # Nothing has changed since a run that left something open.
+            return []  # Nothing has changed since a run that failed or was incomplete.
         if record.billed is not None and versions.items() <= record.billed.items():
             self._correction_due_s.pop(period.label, None)
             self._report(period, "closed")
             return []
-        if obstacle := self._obstacle(period, record, versions, now_s):
-            self._report(period, "waiting", obstacle)
+        if reason := self._obstacle(period, record, versions, now_s):
+            self._report(period, "waiting", reason)
             return []
         notes = Notes()
         addresses = operator_addresses(self._settings, list(record.job.accounts), notes)
@@ -183,7 +187,7 @@ class OperatorBilling:
     def _obstacle(
         self, period: Period, record: PeriodRecord, versions: Mapping[str, float], now_s: float
     ) -> str:
-        """Return a sentence that says what a run waits for, or nothing if it can start."""
+        """Return a sentence that says what a run waits for, or an empty string if it can start."""
         deployment = self._settings.deployment
         if record.billed is not None:
             if offline := self._awaited(period.label, record) - versions.keys():
@@ -193,9 +197,9 @@ class OperatorBilling:
             zone = record.job.terms.horizon.zone
             end = datetime.combine(period.end, datetime.min.time(), zone)
             deadline_s = end.timestamp() + 3600 * deployment.billing_wait_hours
-            has_listened = now_s - self._started_s > deployment.patience_s
+            is_past_startup = now_s - self._started_s > deployment.patience_s
             late = record.site_nodes() - complete
-            if late and not (now_s >= deadline_s and has_listened and versions):
+            if late and not (now_s >= deadline_s and is_past_startup and versions):
                 deadline = datetime.fromtimestamp(deadline_s, zone)
                 return (
                     f"The readings of {_names(late)} are missing. From {deadline.day} "
@@ -207,7 +211,7 @@ class OperatorBilling:
         return ""
 
     def _announce(self, job: BillJob) -> list[Effect]:
-        _log.info("billing %s on shares", job.terms.period())
+        _log.info("billing %s under MPC", job.terms.period())
         roster = self._host.roster(job)
         machine = OperatorMachine(
             job.terms, roster, None, signer=self._host.signer, randomness=SystemRandomness()
@@ -220,8 +224,8 @@ class OperatorBilling:
 
         Otherwise the others would wait for minutes for a party that has just come back.
         """
-        present = self._host.connected()
-        connected = [node for node in self._unannounced if node in present]
+        reachable = self._host.connected()
+        connected = [node for node in self._unannounced if node in reachable]
         return [Send(node, self._unannounced.pop(node)) for node in connected]
 
     def _close(self, job: BillJob, run: _Run, result: OpenedResult) -> None:
@@ -229,8 +233,10 @@ class OperatorBilling:
         record = self._records.by_label[label]
         missed = {job.accounts[member].node for member in result.totals.missing}
         missed &= run.versions.keys()
-        if lost := missed & self._awaited(label, record):
-            detail = f"The correction lacks the readings of {_names(lost)}. {_REPEATED}"
+        if required_but_missing := missed & self._awaited(label, record):
+            detail = (
+                f"The correction lacks the readings of {_names(required_but_missing)}. {_REPEATED}"
+            )
             self._report(run.period, "failed", detail)
             return
         billed = dict.fromkeys(record.billed or (), 0.0)
@@ -264,8 +270,8 @@ class OperatorBilling:
         if is_correction:
             result = _keep_billed_readings(self._archive.bill_in_force(job.terms), result, notes)
         self._substation.refresh()
-        meter = self._substation.reconcile(make_bill(job.terms, result.totals), notes)
-        totals = replace(result.totals, reconciliation=meter)
+        reconciliation = self._substation.reconcile(make_bill(job.terms, result.totals), notes)
+        totals = replace(result.totals, reconciliation=reconciliation)
         bill = make_bill(job.terms, totals, result.proofs, [*run.warnings, *notes.remarks])
         return with_addresses(bill, run.addresses)
 
@@ -283,15 +289,20 @@ class OperatorBilling:
             except VeilgridError as error:
                 _log.error("%s", error)
                 continue
-            meter = self._substation.reconcile(bill, notes)
-            difference_kwh = None if meter is None else meter.difference / MICRO
-            if meter != bill.reconciliation and difference_kwh != status.substation_difference_kwh:
-                for warning in substation_warnings(meter):
+            reconciliation = self._substation.reconcile(bill, notes)
+            difference_kwh = None if reconciliation is None else reconciliation.difference / MICRO
+            if (
+                reconciliation != bill.reconciliation
+                and difference_kwh != status.substation_difference_kwh
+            ):
+                for warning in substation_warnings(reconciliation):
                     _log.warning("bill of %s: %s", bill.terms.period(), warning)
             self._statuses[label] = replace(
                 status,
                 substation_difference_kwh=difference_kwh,
-                substation_problem=str(notes.remarks[0]) if notes.remarks and not meter else "",
+                substation_problem=str(notes.remarks[0])
+                if notes.remarks and not reconciliation
+                else "",
             )
 
     def _report(self, period: Period, state: State, detail: str = "") -> None:

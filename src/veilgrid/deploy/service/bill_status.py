@@ -22,7 +22,8 @@ class RunStatus(msgspec.Struct, frozen=True, kw_only=True):
     since_s : seconds since 1970
         When the period entered this state.
     substation_difference_kwh
-        The substation's meter minus the members of the bill in force, if it covers the period.
+        The energy at the substation's meter minus the members' net energy in the latest bill, if
+        the meter's readings cover the period.
     substation_problem
         Why there is no such difference although the operator supplies the meter's readings.
     """

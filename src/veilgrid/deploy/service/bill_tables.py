@@ -1,4 +1,7 @@
-"""Optional billing tables in a deployment folder: shares, addresses and the substation's meter."""
+"""Optional billing tables in a deployment folder: shares, addresses and substation readings.
+
+A *share* here is a member's weight in the allocation of shared energy, and not a secret share.
+"""
 
 from collections.abc import Mapping
 from pathlib import Path
@@ -47,12 +50,12 @@ def agreed_shares(
     InputError
         The table is invalid, or gives no member a share.
     """
-    path, equal = settings.deployment_path.parent / SHARES, dict.fromkeys(accounts, 1.0)
+    path, equal_shares = settings.deployment_path.parent / SHARES, dict.fromkeys(accounts, 1.0)
     if not path.exists():
-        return equal
+        return equal_shares
     if settings.deployment.sharing_key == "pro-rata":
         notes.remark(SHARES, "is not used by the pro-rata key", "set sharing_key")
-        return equal
+        return equal_shares
     by_bus = read_shares(File(SHARES, path.read_bytes()), notes)
     buses = {account.bus for account in accounts.values()}
     for name in sorted(by_bus.keys() - buses - {OTHERS}):
@@ -113,7 +116,7 @@ class SubstationMeter:
         self._files = files
 
     def reconcile(self, bill: Bill, notes: Notes) -> Reconciliation | None:
-        """Compare the meter with the members' totals; ``notes`` gets the reason if that fails."""
+        """Compare the meter with the members' totals; add a warning if that is not possible."""
         if not self._files:
             return None
         horizon = bill.terms.horizon
@@ -138,8 +141,10 @@ class SubstationMeter:
             advice = f"the comparison is made as soon as {_INPUTS}/{SUBSTATION}* covers it once"
             notes.remark("substation meter", problem, advice)
             return None
-        net = sum(statement.totals.drawn - statement.totals.fed_in for statement in bill.statements)
-        return Reconciliation(round(sum(energies.values()) * MICRO) - net, None)
+        members_net = sum(
+            statement.totals.drawn - statement.totals.fed_in for statement in bill.statements
+        )
+        return Reconciliation(round(sum(energies.values()) * MICRO) - members_net, None)
 
     def _read(self, path: Path) -> _Energies | Finding:
         try:

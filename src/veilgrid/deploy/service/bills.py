@@ -1,4 +1,4 @@
-"""The files of billing in a deployment: fixed terms, a member's readings, and the archive."""
+"""Billing files of a deployment: each period's terms, a member's readings, and stored bills."""
 
 import re
 import tempfile
@@ -41,6 +41,7 @@ BILLS: Final = "bills"
 Render = Callable[[Bill], Mapping[str, bytes]]
 """Returns the printable files of a bill by relative path."""
 _COVERAGE: Final = 0.9
+"""Live readings must cover this fraction of an interval for it to be billed from them."""
 _NUMBER: Final = re.compile(r"[0-9A-Z_-]{1,64}")
 """A statement's number becomes part of a file name."""
 
@@ -132,20 +133,23 @@ class Archive:
         return target
 
     def _folder_of(self, terms: BillingTerms, revision: int) -> Path:
-        first = self.folder / terms.period()
-        return first / f"correction-{revision}" if revision else first
+        period_folder = self.folder / terms.period()
+        return period_folder / f"correction-{revision}" if revision else period_folder
 
 
 def readings_version(settings: Settings, period: Period) -> float:
     """Return when a site process's readings of a period last changed; 0 if it has none."""
     days = period.days()
-    written = [path.stat().st_mtime for day in days for path in _files(settings, day)]
+    modified_times = [path.stat().st_mtime for day in days for path in _files(settings, day)]
     is_recorded = any((settings.state_folder / METERS / f"{day}.json").exists() for day in days)
-    return max(written, default=float(is_recorded))
+    return max(modified_times, default=float(is_recorded))
 
 
 def is_complete(settings: Settings, period: Period) -> bool:
-    """Return whether the readings of a period's last day are there, in the member's usual form."""
+    """Return whether the readings of a period's last day are available.
+
+    If the member has supplied a file for an earlier day, recorded live readings do not suffice.
+    """
     *earlier, last = period.days()
     if _files(settings, last):
         return True
@@ -164,18 +168,18 @@ def own_readings(directory: Directory, job: BillJob, notes: Notes) -> dict[str, 
         name: account.bus for name, account in job.accounts.items() if account.node == settings.node
     }
     recorded = MeterHistory(settings).means(terms.horizon, _COVERAGE)
-    unknown = np.full(terms.horizon.interval_count, np.nan)
+    all_missing = np.full(terms.horizon.interval_count, np.nan)
     net_kwh = {
-        bus: recorded.get((GRID, bus), unknown) * 1e3 * terms.horizon.hours
+        bus: recorded.get((GRID, bus), all_missing) * 1e3 * terms.horizon.hours
         for bus in buses.values()
     }
     period = period_of_terms(settings.deployment, terms)
-    per_day = 1440 // terms.horizon.interval_minutes
-    typical = replace(terms.horizon, interval_count=per_day, time_zone="")
+    intervals_per_day = 1440 // terms.horizon.interval_minutes
+    standard_day = replace(terms.horizon, interval_count=intervals_per_day, time_zone="")
     for day in period.days():
-        horizon = horizon_on(typical, day.isoformat(), terms.horizon.time_zone)
+        horizon = horizon_on(standard_day, day.isoformat(), terms.horizon.time_zone)
         start = interval_at(terms.horizon, horizon)
-        if not 0 <= start <= len(unknown) - horizon.interval_count:
+        if not 0 <= start <= len(all_missing) - horizon.interval_count:
             continue
         try:
             columns = _read_day(_files(settings, day), list(net_kwh), horizon, terms.power_max_kw)
@@ -184,8 +188,8 @@ def own_readings(directory: Directory, job: BillJob, notes: Notes) -> dict[str, 
                 notes.fault(f"{day}/{finding.where}", finding.problem, finding.advice)
             continue
         for bus, values in columns.items():
-            part = net_kwh[bus][start : start + len(values)]
-            part[:] = np.where(np.isnan(values), part, values)
+            day_kwh = net_kwh[bus][start : start + len(values)]
+            day_kwh[:] = np.where(np.isnan(values), day_kwh, values)
     presence = dict(zip([member.name for member in terms.members], terms.presence(), strict=True))
     filled = {
         name: fill_gaps(net_kwh[bus], presence[name], terms.horizon) for name, bus in buses.items()

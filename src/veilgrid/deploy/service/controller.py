@@ -1,7 +1,12 @@
 """The real-time controller of a site process: from meter readings and live sums to set-points.
 
-It runs :mod:`veilgrid.control.realtime`, as a backtest does. A site with fresh readings follows
-the live sums, or its own meter while there are none. Without fresh readings it keeps the plan.
+It runs :mod:`veilgrid.control.realtime`, as a backtest does. Each site *offers* its net demand at a
+few public price steps. The MPC parties add up all offers every second (the *live sum*), from which
+each site derives the price at which the community clears. Once for each plan, they also add up the
+sites' planned demand and forecast errors (the *day-ahead sums*).
+
+A site with fresh readings follows the live sums, or maximises its self-consumption while there are
+none. Without fresh readings it follows the plan.
 """
 
 import json
@@ -86,7 +91,7 @@ class Controller:
         self._modes: dict[str, tuple[str, float]] = {}
 
     def take_reading(self, label: str, payload: bytes) -> str:
-        """Take a live reading of the site with a topic label; return why it is rejected, if so."""
+        """Store a reading of the site with this MQTT topic label; return an error text, if any."""
         now_s, days = self._clock(), list(self._days.values())
         day = self._day_at(now_s) or (days[-1] if days else None)
         if day is None or (bus := day.buses.get(label)) is None:
@@ -105,7 +110,9 @@ class Controller:
     def setpoints(self) -> dict[str, LiveSetpoint]:
         """Return the live set-points that are still valid, by device."""
         now_s, setpoints = self._clock(), self._setpoints.items()
-        return {name: live for name, live in setpoints if live.until.timestamp() > now_s}
+        return {
+            name: setpoint for name, setpoint in setpoints if setpoint.until.timestamp() > now_s
+        }
 
     def live_summand(self) -> Summand | None:
         """Return the sum of the present offers of this process's sites, if there are any."""
@@ -167,9 +174,9 @@ class Controller:
             day.envelopes = derive_envelopes(day, risk, positions)
             save_envelopes(self._settings, day)
             _log.info("%s: the operating envelopes have arrived", slug)
-            unsafe = int((positions.min(axis=0) < 0.0).sum())
-            problem = f"{slug}: no envelope is safe in {unsafe} intervals"
-            self._status.set_warning("network_limits", problem if unsafe else "")
+            unsafe_count = int((positions.min(axis=0) < 0.0).sum())
+            problem = f"{slug}: no envelope is safe in {unsafe_count} intervals"
+            self._status.set_warning("network_limits", problem if unsafe_count else "")
 
         count = round((day.end_s - day.start_s) / (3600 * day.hours))
         return Summand(envelope_summand(day, risk), on_positions, (2, count))
@@ -195,8 +202,10 @@ class Controller:
             model = day.sites[bus].model
             renewable = [model.spans[group].device for group in model.renewable]
             for name, power_kw in powers_kw.items():
-                is_free = name in renewable and reading.devices[name].available_kw is None
-                mode = "local" if is_free else modes[bus]
+                is_self_controlled = (
+                    name in renewable and reading.devices[name].available_kw is None
+                )
+                mode = "local" if is_self_controlled else modes[bus]
                 setpoints[name] = LiveSetpoint(mode, round(power_kw, 4) + 0.0, until, contributors)
         base_mva = 0.0 if day is None else day.unit_kw / 1e3
         total_mw = base_mva * np.sum([offer.demands for offer in offers.values()], axis=0)
@@ -207,16 +216,18 @@ class Controller:
     def _control(
         self, day: PlannedDay, bus: str, reading: MeterReading, now_s: float
     ) -> tuple[Offer, dict[str, float], int]:
-        """Return a site's offer, its devices' feed-in in kW, and the size of the sum behind it."""
-        position = (now_s - day.start_s) / (3600 * day.hours)
-        t, remaining = int(position), max(1.0 - position % 1.0, 1e-3)
+        """Return a site's offer, its devices' feed-in in kW, and the live sum's group size."""
+        elapsed_intervals = (now_s - day.start_s) / (3600 * day.hours)
+        t, remaining = int(elapsed_intervals), max(1.0 - elapsed_intervals % 1.0, 1e-3)
         policy = day.policy(bus, self._day_at(day.end_s))
         model = _with_reading(day.sites[bus].model, t, reading, day.unit_kw)
         stored_kwh = [reading.devices[store.device].kwh for store in model.stores]
         state = SiteState(np.array(stored_kwh, float) / day.unit_kw)
         offer, clearing = make_offer(policy, model, t, state, remaining), self._clearing
-        summed = clearing.offers.get(bus) if now_s - clearing.made_s <= SUM_AGE_MAX_S else None
-        if summed is None:
+        summed_offer = (
+            clearing.offers.get(bus) if now_s - clearing.made_s <= SUM_AGE_MAX_S else None
+        )
+        if summed_offer is None:
             setpoints = self_consume(model, t, state, policy.terms, policy, remaining)
         else:
             setpoints = follow(
@@ -226,13 +237,13 @@ class Controller:
                 state,
                 offer,
                 clearing.position,
-                summed=summed,
+                summed=summed_offer,
                 remaining=remaining,
             )
         powers_kw = {span.device: 0.0 for span in model.spans}
         for span, power in zip(model.spans, -model.demand_p[:, t] * setpoints, strict=True):
             powers_kw[span.device] += float(power) * day.unit_kw
-        return offer, powers_kw, 0 if summed is None else clearing.contributors
+        return offer, powers_kw, 0 if summed_offer is None else clearing.contributors
 
     def _report(self, day: PlannedDay | None, modes: dict[str, str], now_s: float) -> None:
         """Log changes of the control mode, and warn of the fallbacks that are in use."""
@@ -240,36 +251,42 @@ class Controller:
             if self._modes.get(bus, ("", 0.0))[0] != mode:
                 self._modes[bus] = mode, now_s
                 _log.info("the control mode of %s is now %s", bus, mode)
-        lasting: dict[str, list[str]] = {"plan": [], "self-consumption": [], "live": []}
+        buses_by_mode: dict[str, list[str]] = {"plan": [], "self-consumption": [], "live": []}
         for bus, (mode, since_s) in self._modes.items():
             if day is not None and now_s - since_s > _WARNING_DELAY_S:
-                lasting[mode].append(bus)
+                buses_by_mode[mode].append(bus)
         members = [] if day is None else day.members
-        typical = [bus for bus in members if day and not day.sites[bus].has_forecast]
-        unsummed = members if day and day.sums is None else []
-        unlimited = members if day and self._settings.deployment.risk and not day.envelopes else []
+        without_forecast = [bus for bus in members if day and not day.sites[bus].has_forecast]
+        without_sums = members if day and day.sums is None else []
+        without_envelope = (
+            members if day and self._settings.deployment.risk and not day.envelopes else []
+        )
         for service, buses, problem in (
             (
                 ENVELOPES,
-                unlimited,
+                without_envelope,
                 "today has no operating envelope, so the stated risk is not kept",
             ),
             (
                 "meter_readings",
-                lasting["plan"],
+                buses_by_mode["plan"],
                 "no fresh readings arrive, so the plan is followed",
             ),
             (
                 LIVE_SUMS,
-                lasting["self-consumption"],
+                buses_by_mode["self-consumption"],
                 "no sum arrives, so batteries follow the meter",
             ),
             (
                 DAY_SUMS,
-                unsummed,
-                "today's sums are missing, so stored energy is valued as if alone",
+                without_sums,
+                "today's sums are missing, so stored energy is valued as for a stand-alone site",
             ),
-            ("forecast", typical, "today's bid is the typical day or a table, and not a forecast"),
+            (
+                "forecast",
+                without_forecast,
+                "today's bid is the typical day or a table, and not a forecast",
+            ),
         ):
             self._status.set_warning(service, f"{format_names(buses)}: {problem}" if buses else "")
 
@@ -281,9 +298,9 @@ class Controller:
 
     def _load_plans(self) -> None:
         days: dict[tuple[Path, int], PlannedDay] = {}
-        for plan, data in list(plan_files(self._settings).values())[-2:]:
-            key = plan, plan.stat().st_mtime_ns
-            day = self._days.get(key) or self._load_plan(plan, data)
+        for plan_path, data_folder in list(plan_files(self._settings).values())[-2:]:
+            key = plan_path, plan_path.stat().st_mtime_ns
+            day = self._days.get(key) or self._load_plan(plan_path, data_folder)
             days |= {key: day} if day.sites else {}
         self._days = days
 
@@ -301,11 +318,13 @@ def _find_mismatch(model: SiteModel, reading: MeterReading, unit_kw: float) -> s
     if not planned <= reading.devices.keys():
         return f"must list all of the site's planned devices: {', '.join(sorted(planned))}"
     for store in model.stores:
-        stored_kwh, most_kwh = reading.devices[store.device].kwh, store.upper.max() * unit_kw
+        stored_kwh, capacity_kwh = reading.devices[store.device].kwh, store.upper.max() * unit_kw
         if stored_kwh is None:
             return f"lacks kwh for {store.device}"
-        if stored_kwh > 1.01 * most_kwh and not store.has_window:
-            return f"has {stored_kwh:g} kWh for {store.device}, which holds {most_kwh:g} at most"
+        if stored_kwh > 1.01 * capacity_kwh and not store.has_window:
+            return (
+                f"has {stored_kwh:g} kWh for {store.device}, which holds {capacity_kwh:g} at most"
+            )
     return ""
 
 

@@ -1,4 +1,8 @@
-"""The members and prices of recent days, from the bulletins that a process has stored."""
+"""The members and prices of recent days, from the daily inputs that a process has stored.
+
+The operator runs some site processes itself. They hold the vacant buses, which have no member, and
+those of the members that the key ``hosted_members`` lists, who run no process of their own.
+"""
 
 from collections.abc import Collection, Iterable
 from datetime import date
@@ -33,12 +37,12 @@ def _is_hosted(node: str) -> bool:
 
 
 class Directory:
-    """The participants of the services. Former members remain until their bulletins are pruned.
+    """The participants of the services. Former members remain until old inputs are deleted.
 
     Attributes
     ----------
     degree
-        The degree of all sharings. This many parties together learn nothing.
+        The degree of the Shamir sharings. This many colluding parties learn nothing.
     """
 
     def __init__(self, settings: Settings) -> None:
@@ -53,32 +57,34 @@ class Directory:
         self.refresh()
 
     def refresh(self) -> None:
-        """Read the bulletins that have been stored since the last call."""
-        slugs = sorted(path.name for path in (self.settings.state_folder / BULLETINS).glob("*"))
-        self._runs = {slug: self._runs.get(slug) or self._read(slug) for slug in slugs}
-        self.days = {date.fromisoformat(slug[:10]): run for slug, run in self._runs.items() if run}
+        """Read the daily inputs that have been stored since the last call."""
+        run_ids = sorted(path.name for path in (self.settings.state_folder / BULLETINS).glob("*"))
+        self._runs = {run_id: self._runs.get(run_id) or self._read(run_id) for run_id in run_ids}
+        self.days = {
+            date.fromisoformat(run_id[:10]): run for run_id, run in self._runs.items() if run
+        }
         processes = self.settings.deployment.process
         sites = [site for day in self.days.values() for site in day.sites]
-        fixed = [entry for entry in processes if entry.role != "site"]
-        self.entries = {entry.node: entry for entry in (*processes, *sites, *fixed)}
+        non_sites = [entry for entry in processes if entry.role != "site"]
+        self.entries = {entry.node: entry for entry in (*processes, *sites, *non_sites)}
 
     def _read(self, slug: str) -> RecordedDay | None:
         try:
-            if (bulletin := load_record(self.settings, slug, Bulletin)) is None:
+            if (daily_inputs := load_record(self.settings, slug, Bulletin)) is None:
                 return None
-            processes = announced_deployment(self.settings, bulletin.inputs).process
+            processes = announced_deployment(self.settings, daily_inputs.inputs).process
         except SetupError:
-            return None  # Planning reports such a bulletin.
+            return None  # The planning run reports invalid daily inputs.
         sites = tuple(entry for entry in processes if entry.role == "site")
-        self._left_out[slug] = frozenset(bulletin.left_out)
-        return RecordedDay(bulletin.inputs, sites)
+        self._left_out[slug] = frozenset(daily_inputs.left_out)
+        return RecordedDay(daily_inputs.inputs, sites)
 
     def planned_sites(self, slug: str) -> dict[str, tuple[str, ...]]:
         """Return the buses of each site process in a planning run; empty if it is unknown."""
         if (run := self._runs.get(slug)) is None:
             return {}
-        left_out = self._left_out[slug]
-        return {site.node: site.buses for site in run.sites if site.node not in left_out}
+        excluded = self._left_out[slug]
+        return {site.node: site.buses for site in run.sites if site.node not in excluded}
 
     def planned_members(self, slug: str) -> set[str]:
         """Return those site processes of a planning run that share energy."""
@@ -111,14 +117,14 @@ class Directory:
         The operator knows the inputs of its own processes, and could subtract them. They therefore
         do not hide a member with its own keys, and neither does a name that is no current site.
         """
-        least = self.settings.deployment.min_group_size
+        minimum = self.settings.deployment.min_group_size
         if all(map(_is_hosted, sites)):
-            return least
+            return minimum
         current = self.current_sites()
-        return least + sum(_is_hosted(site) or site not in current for site in sites)
+        return minimum + sum(_is_hosted(site) or site not in current for site in sites)
 
     def peers(self) -> list[Peer]:
-        """Return the processes that this one has service links to; sites have none to sites."""
+        """Return this process's peers for the services; sites do not connect to each other."""
         me, offset = self.settings.me, self.settings.deployment.service_offset
         return [
             Peer(

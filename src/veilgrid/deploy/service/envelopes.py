@@ -1,4 +1,9 @@
-"""Operating envelopes in a deployment: the parties' query, and a site's input and result."""
+"""Operating envelopes in a deployment: the MPC parties' query, and a site's input and result.
+
+Each site has a private *path* for import and one for export: a sequence of ever wider limits on its
+net demand. The parties reveal only how far along their paths all sites may go (the *positions*)
+without violating a network limit; see :mod:`veilgrid.control.envelope`.
+"""
 
 import json
 from collections.abc import Mapping
@@ -32,24 +37,29 @@ _HISTORY_DAYS_MIN: Final = 3
 def envelope_query(
     directory: Directory, slug: str, input_bounds: Mapping[str, int]
 ) -> EnvelopeQuery | None:
-    """Return the query of a planning run from its bulletin; None for other clients than its sites.
+    """Return the query of a planning run; None unless the clients are exactly the run's sites.
 
-    ``input_bounds`` are in fixed point of MW, by site process.
+    ``input_bounds`` are fixed-point values in MW, by site process.
     """
     sites, deployment = directory.planned_sites(slug), directory.settings.deployment
     members = directory.planned_members(slug)
     if not deployment.risk or sites.keys() != input_bounds.keys():
         return None
-    bulletin = load_record(directory.settings, slug, Bulletin)
-    if bulletin is None or len(members) < deployment.min_group_size:
+    daily_inputs = load_record(directory.settings, slug, Bulletin)
+    if daily_inputs is None or len(members) < deployment.min_group_size:
         return None
-    register, horizon = Registered.read(bulletin.register, slug), bulletin.inputs.horizon
-    limits = register.public.register.limits
+    parameter_file, horizon = (
+        Registered.read(daily_inputs.register, slug),
+        daily_inputs.inputs.horizon,
+    )
+    limits = parameter_file.public.register.limits
     return EnvelopeQuery(
         limits=limits,
-        buses={node: [*map(register.buses.index, sorted(sites[node]))] for node in sorted(sites)},
+        buses={
+            node: [*map(parameter_file.buses.index, sorted(sites[node]))] for node in sorted(sites)
+        },
         input_bounds=input_bounds,
-        base_mva=register.base_mva,
+        base_mva=parameter_file.base_mva,
         interval_count=horizon.interval_count,
         block=_block_length(horizon.hours),
         sample_count=HISTORY_DAYS,
@@ -60,8 +70,10 @@ def envelope_summand(day: PlannedDay, risk: float) -> Floats:
     """Return the input of a process's sites, in the order of their names, in MW."""
     inputs = []
     for _, site in sorted(day.sites.items()):
-        firm = uncontrollable_errors(site.model, site.load_errors, site.load_errors - site.errors)
-        errors = error_contribution(firm, site.reactive_errors, _block_length(day.hours))
+        uncontrollable = uncontrollable_errors(
+            site.model, site.load_errors, site.load_errors - site.errors
+        )
+        errors = error_contribution(uncontrollable, site.reactive_errors, _block_length(day.hours))
         inputs.append(envelope_input(_factor(site, risk) * errors, _paths(site, risk)))
     return day.unit_kw / 1e3 * np.concatenate(inputs)
 
@@ -90,7 +102,7 @@ def _block_length(hours: float) -> int:
 
 
 def _factor(site: PlannedSite, risk: float) -> float:
-    """Return the safety factor for the days of a site's history, which its samples repeat."""
+    """Return a site's safety factor; samples may repeat, so only distinct days are counted."""
     day_count = np.median([len(np.unique(samples)) for samples in site.errors.T])
     return safety_factor(risk, max(int(day_count), _HISTORY_DAYS_MIN))
 

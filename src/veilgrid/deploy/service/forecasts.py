@@ -1,4 +1,8 @@
-"""Replace the typical day in a member's bid by forecasts from its own meter history."""
+"""Replace the typical day in a member's bid by forecasts from its own meter history.
+
+The *bid* is the scenario that a site process submits to day-ahead planning. The *typical day*
+consists of the undated profiles in the member's scenario folder.
+"""
 
 from collections.abc import Collection
 from dataclasses import replace
@@ -49,7 +53,7 @@ def error_key(bus: str, part: str) -> str:
 def forecast_bid(settings: Settings, scenario: Scenario, dated: Collection[str]) -> BidForecast:
     """Forecast every series of the process's sites that has a day of readings in two weeks.
 
-    The other series keep their values, and so do the ``dated`` tables, which the member has
+    The other series keep their values, and so do the ``dated_tables``, which the member has
     written for this date.
 
     Raises
@@ -58,56 +62,64 @@ def forecast_bid(settings: Settings, scenario: Scenario, dated: Collection[str])
         The history folder is invalid.
     """
     buses, horizon = settings.me.buses, scenario.horizon
-    per_day = MINUTES_PER_DAY // horizon.interval_minutes
-    start, count = HISTORY_DAYS * per_day, horizon.interval_count
-    past = replace(horizon, start=horizon.local_time(-start).isoformat(), interval_count=start)
-    readings, typical = _readings(settings, past), measured_series(scenario)
+    intervals_per_day = MINUTES_PER_DAY // horizon.interval_minutes
+    start, count = HISTORY_DAYS * intervals_per_day, horizon.interval_count
+    past_horizon = replace(
+        horizon, start=horizon.local_time(-start).isoformat(), interval_count=start
+    )
+    readings, typical = _readings(settings, past_horizon), measured_series(scenario)
     devices = {device.name for device in scenario.devices if device.bus in buses}
     candidates = [
         (table, name)
         for table, name in typical
         if name in (buses if table in LOAD_SERIES else devices) and f"{table}.csv" not in dated
     ]
-    known = [key for key in candidates if np.isfinite(readings.get(key, [])).sum() >= per_day]
+    with_history = [
+        key for key in candidates if np.isfinite(readings.get(key, [])).sum() >= intervals_per_day
+    ]
     warnings = []
-    lacking = [key for key in candidates if key not in known and key[0] != "load_q_mvar"]
-    if names := [name for table, name in lacking if typical[table, name].any()]:
+    without_history = [
+        key for key in candidates if key not in with_history and key[0] != "load_q_mvar"
+    ]
+    if names := [name for table, name in without_history if typical[table, name].any()]:
         warnings.append(
             f"{format_names(names)}: the meter history of the last {HISTORY_DAYS} days is "
             "shorter than one day, so the bid uses the typical day instead of a forecast "
             "(see docs/member.md)"
         )
-    if not known:
+    if not with_history:
         return BidForecast(scenario, {}, warnings)
-    unknown = np.full(start + count, np.nan)
-    series = dict.fromkeys(typical, unknown)
-    series |= {key: np.append(readings[key], unknown[start:]) for key in known}
+    all_missing = np.full(start + count, np.nan)
+    series = dict.fromkeys(typical, all_missing)
+    series |= {key: np.append(readings[key], all_missing[start:]) for key in with_history}
     unchanged = {
-        key: np.append(unknown[:start], typical[key]) for key in typical if key not in known
+        key: np.append(all_missing[:start], typical[key])
+        for key in typical
+        if key not in with_history
     }
     recorded = replace(
-        extend(scenario, start + count), horizon=replace(past, interval_count=start + count)
+        extend(scenario, start + count), horizon=replace(past_horizon, interval_count=start + count)
     )
-    outlook = forecast_scenario(
+    forecast = forecast_scenario(
         with_series(recorded, series), start, start + count, horizon=scenario, external=unchanged
     )
     reactive = {
-        ("load_q_mvar", bus): outlook.series["load_p_mw", bus].mean * _reactive_share(typical, bus)
-        for table, bus in known
-        if table == "load_p_mw" and ("load_q_mvar", bus) in set(candidates) - set(known)
+        ("load_q_mvar", bus): forecast.series["load_p_mw", bus].mean * _reactive_share(typical, bus)
+        for table, bus in with_history
+        if table == "load_p_mw" and ("load_q_mvar", bus) in set(candidates) - set(with_history)
     }
-    expected, relaxed = relax_unreachable(with_series(outlook.scenario, reactive))
+    expected, relaxed = relax_unreachable(with_series(forecast.scenario, reactive))
     warnings += [f"{name} cannot reach its target, which was lowered" for name in relaxed]
     names = [str(bus.name) for bus in scenario.network.buses]
     errors: dict[str, Floats] = {}
     for bus in buses:
         row, is_derived = names.index(bus), ("load_q_mvar", bus) in reactive
-        derived = outlook.load_errors[row] * _reactive_share(typical, bus)
+        derived = forecast.load_errors[row] * _reactive_share(typical, bus)
         errors[bus], errors[error_key(bus, LOAD)] = (
-            outlook.net_errors[row],
-            outlook.load_errors[row],
+            forecast.net_errors[row],
+            forecast.load_errors[row],
         )
-        errors[error_key(bus, REACTIVE)] = derived if is_derived else outlook.reactive_errors[row]
+        errors[error_key(bus, REACTIVE)] = derived if is_derived else forecast.reactive_errors[row]
     return BidForecast(expected, errors, warnings)
 
 
@@ -125,8 +137,8 @@ def _readings(settings: Settings, past: Horizon) -> dict[SeriesKey, Floats]:
         return readings
     history = open_history(folder).scenario
     shift_s = past.local_time(0).timestamp() - history.horizon.local_time(0).timestamp()
-    shift, rest = divmod(round(shift_s), 60 * past.interval_minutes)
-    if rest or history.horizon.interval_minutes != past.interval_minutes:
+    shift, remainder = divmod(round(shift_s), 60 * past.interval_minutes)
+    if remainder or history.horizon.interval_minutes != past.interval_minutes:
         advice = f"set interval_minutes = {past.interval_minutes} in its scenario.toml"
         raise InputError([Finding(str(folder), "has other intervals than the plan", advice)])
     index = shift + np.arange(past.interval_count)

@@ -1,4 +1,8 @@
-"""Run the machines of several secure computations over one set of links."""
+"""Multiplex the state machines of several MPC jobs over one set of connections.
+
+There are four kinds of job: a *live sum* of the sites' real-time flexibility offers, the *day-ahead
+sums* of their plans and forecast errors, operating envelopes, and a billing run.
+"""
 
 from collections import deque
 from collections.abc import Callable, Collection
@@ -30,21 +34,21 @@ from veilgrid.machine import (
 from veilgrid.mpc.session.messages import Terms
 
 SUM_TIMEOUT_S: Final = 3.0
-"""A live sum that takes longer is given up, and the next one is asked of other parties."""
+"""A live sum that takes longer is abandoned, and other parties compute the next one."""
 _TICK: Final = "tick"
 _TICK_NS: Final = 200_000_000
 _ABSENT_TICKS: Final = 50
-"""Messages are queued for a peer that has been away for less, as after a certificate's renewal."""
+"""Messages are queued for a peer during this many ticks offline, as for a certificate renewal."""
 _EARLY_MAX: Final = 256
 _CLOCK_SKEW_S: Final = 30.0
 _LENGTH_MAX: Final = 100_000
 
 
 class JobHost:
-    """The base of the three roles. At most one job of each kind runs at a time.
+    """The base class of the operator, party and site services; it runs one job of each kind.
 
     Jobs have no journal. Instead a process accepts only jobs that are dated after its start and
-    after the last one of their kind. An operator that postdates a job can have it entered again
+    after the last one of their kind. An operator that postdates a job can replay it
     after a quick restart, but then with fresh keys and masks.
 
     Parameters
@@ -85,15 +89,16 @@ class JobHost:
         return []
 
     def handle(self, event: Event) -> list[Effect]:
-        """Advance by one event. Messages to peers that stay away are dropped, as they go stale."""
+        """Advance by one event. Messages to peers that stay offline are dropped as stale."""
         effects = self._dispatch(event)
         if effects:
             self._last_seen |= dict.fromkeys(self.connected(), self._tick_count)
-        since = self._tick_count - _ABSENT_TICKS
+        oldest_tick = self._tick_count - _ABSENT_TICKS
         return [
             effect
             for effect in effects
-            if not isinstance(effect, Send) or self._last_seen.get(effect.to, since) > since
+            if not isinstance(effect, Send)
+            or self._last_seen.get(effect.to, oldest_tick) > oldest_tick
         ]
 
     def _dispatch(self, event: Event) -> list[Effect]:
@@ -102,8 +107,8 @@ class JobHost:
                 self._tick_count += 1
                 return [*self.on_tick(), SetTimer(_TICK, _TICK_NS)]
             case TimerFired(name):
-                key, _, inner = name.partition(" ")
-                return self._step(bytes.fromhex(key), TimerFired(inner))
+                key, _, timer_name = name.partition(" ")
+                return self._step(bytes.fromhex(key), TimerFired(timer_name))
             case Computed(tuple() as job, value):
                 return self._step(job[0], Computed(job[1], value))
             case Received(sender, JobMessage(key, message)) if key in self.jobs:
@@ -160,14 +165,14 @@ class JobHost:
         return effects
 
     def sum_terms(self, job: SumJob) -> Terms:
-        """Return the terms of the committee that computes a sum."""
+        """Return the session name, the parties and the degree for the computation of a sum."""
         return Terms(b"sum " + job_id(job), tuple(map(NodeId, job.parties)), self.directory.degree)
 
     def input_bound(self, job: SumJob, site: str) -> int:
         """Return the largest magnitude of an element of a site's summand, in fixed point.
 
         Day-ahead inputs may be larger than the net demand: the storage capacity counts both
-        directions for some hours, and a path includes the forecast error.
+        directions for some hours, and an envelope input includes the forecast error.
         """
         bound_mw = self.directory.power_max_mw(site) * (2 * SHARE_HOURS if job.plan else 1)
         return min(round(bound_mw * INPUT_SCALE), INPUT_BOUND)
@@ -179,7 +184,7 @@ class JobHost:
 
     def roster(self, job: BillJob) -> Roster:
         """Return the participants of a billing run."""
-        directory, patience_s = self.directory, round(self.settings.deployment.patience_s)
+        directory, timeout_s = self.directory, round(self.settings.deployment.patience_s)
         return Roster(
             run=job_id(job),
             operator=directory.operator,
@@ -192,8 +197,8 @@ class JobHost:
             member_keys={
                 name: directory.key(account.node) for name, account in job.accounts.items()
             },
-            intake_s=patience_s,
-            timeout_s=patience_s,
+            intake_s=timeout_s,
+            timeout_s=timeout_s,
         )
 
 

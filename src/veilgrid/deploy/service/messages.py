@@ -1,4 +1,8 @@
-"""Messages on the service links, which carry the live sums and the billing runs [deploy 9]."""
+"""Messages of the real-time control and billing services [deploy 9].
+
+A *live sum* adds up the sites' real-time flexibility offers under MPC. The *day-ahead sums* add up
+their planned demand and forecast errors, once for each planning run.
+"""
 
 import hashlib
 
@@ -11,9 +15,9 @@ from veilgrid.deploy.service.bill_messages import BillJob, Delivery
 class SumJob(msgspec.Struct, frozen=True, kw_only=True, tag=True):
     """The operator asks some parties for the sum of one vector from each of some site processes.
 
-    ``plan`` is the slug of the planning run whose day-ahead sums are wanted, or empty for the live
-    offers. With ``is_envelope``, the job computes the operating envelopes of that run instead; the
-    length of each input then follows from the bulletin.
+    ``plan`` is the ID of the planning run whose day-ahead sums are requested, or empty for a live
+    sum. With ``is_envelope``, the job computes the operating envelopes of that run instead; the
+    length of each input then follows from the run's public parameters.
     """
 
     issued_s: float
@@ -35,9 +39,10 @@ class JobMessage(msgspec.Struct, frozen=True, tag=True):
 
 
 class SumResult(msgspec.Struct, frozen=True, tag=True):
-    """A party's result of a job, which it sends to the sites that count in it.
+    """A party's result of a job, which it sends to the sites whose inputs were included.
 
-    Sums are in MW. For envelopes, ``values`` are the positions along the sites' paths.
+    Sums are in MW. For envelopes, ``values`` say how far all sites may widen their import and
+    export limits (see :mod:`veilgrid.deploy.service.envelopes`).
     """
 
     job: bytes

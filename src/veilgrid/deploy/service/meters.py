@@ -96,7 +96,7 @@ class MeterHistory:
                 since_s += seconds
 
     def save_if_due(self, now_s: float) -> None:
-        """Save once in each bin, which spares the flash memory of small hosts."""
+        """Save once in each bin, which limits wear on the flash memory of small hosts."""
         if int(now_s // _BIN_S) != self._saved_bin:
             self._saved_bin = int(now_s // _BIN_S)
             self.save()
@@ -119,7 +119,7 @@ class MeterHistory:
     def means(self, horizon: Horizon, coverage: float) -> dict[tuple[str, str], Floats]:
         """Return the mean of each series in MW, by table and column.
 
-        An interval is NaN if less than the share ``coverage`` of it has been recorded.
+        An interval is NaN if less than the fraction ``coverage`` of it has been recorded.
         """
         first_s, length_s = horizon.local_time(0).timestamp(), 60 * horizon.interval_minutes
         count, totals = horizon.interval_count, dict[str, Floats]()

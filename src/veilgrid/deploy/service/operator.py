@@ -1,4 +1,8 @@
-"""The operator's part in the services: it starts the jobs and closes the billing periods."""
+"""The operator's service, which starts the MPC jobs and bills the periods that have ended.
+
+A *live sum* adds up the sites' real-time flexibility offers every second. The *day-ahead sums* add
+up their planned demand and forecast errors, once for each planning run.
+"""
 
 import math
 from collections import deque
@@ -57,9 +61,9 @@ class OperatorService(JobHost):
             self._rotation += 1
 
     def on_tick(self) -> list[Effect]:
-        """Give up sums that take too long, and start the jobs that are due."""
-        now_s, present = self.clock(), self.connected()
-        self._statuses = {node: site for node, site in self._statuses.items() if node in present}
+        """Abandon sums that take too long, and start the jobs that are due."""
+        now_s, reachable = self.clock(), self.connected()
+        self._statuses = {node: site for node, site in self._statuses.items() if node in reachable}
         for key, (job, _) in list(self.jobs.items()):
             if isinstance(job, SumJob):
                 limit_s = 2 * self.settings.deployment.patience_s if job.plan else SUM_TIMEOUT_S
@@ -110,18 +114,18 @@ class OperatorService(JobHost):
         self, plan: str, length: int, sites: list[NodeId], *, is_envelope: bool = False
     ) -> list[Effect]:
         """Ask as few parties as the threshold needs; after each failure, ask other ones."""
-        present = self.connected()
-        parties = [party for party in self.directory.parties if party in present]
+        reachable = self.connected()
+        parties = [party for party in self.directory.parties if party in reachable]
         count = 2 * self.directory.degree + 1
-        is_wanted = len(sites) >= self.directory.group_size_min(sites)
-        if not plan and not is_wanted:
+        has_enough_sites = len(sites) >= self.directory.group_size_min(sites)
+        if not plan and not has_enough_sites:
             self.status.set_failure(LIVE_SUMS, "")
         elif not plan and len(parties) < count:
             self._live_failures += 1
             if self._live_failures >= _FAILURES_MAX:
                 problem = f"only {len(parties)} parties are connected, but {count} are needed"
                 self.status.set_failure(LIVE_SUMS, problem)
-        if len(parties) < count or not is_wanted:
+        if len(parties) < count or not has_enough_sites:
             return []
         chosen = [parties[(self._rotation + n) % len(parties)] for n in range(count)]
         job = SumJob(
@@ -148,15 +152,17 @@ class OperatorService(JobHost):
 
         Each site contributes to them only once, so they cannot be repeated for a late one.
         """
-        offers = {pair for status in self._statuses.values() for pair in status.plans.items()}
-        self._waiting_s = {pair: self._waiting_s.get(pair, now_s) for pair in offers}
-        for (plan, length), since_s in sorted(self._waiting_s.items()):
+        pending_plans = {
+            pair for status in self._statuses.values() for pair in status.plans.items()
+        }
+        self._waiting_s = {pair: self._waiting_s.get(pair, now_s) for pair in pending_plans}
+        for (run_id, length), since_s in sorted(self._waiting_s.items()):
             sites = [
-                node for node, site in self._statuses.items() if site.plans.get(plan) == length
+                node for node, site in self._statuses.items() if site.plans.get(run_id) == length
             ]
             is_due = now_s - since_s > self.settings.deployment.patience_s
-            is_due |= set() < self.directory.planned_members(plan) <= set(sites)
-            if plan and is_due and (effects := self._start_sum(plan, length, sites)):
+            is_due |= set() < self.directory.planned_members(run_id) <= set(sites)
+            if run_id and is_due and (effects := self._start_sum(run_id, length, sites)):
                 for node in sites:
                     self._statuses[node] = replace(self._statuses[node], plans={})
                 return effects
@@ -166,11 +172,11 @@ class OperatorService(JobHost):
         """Start the computation of a plan's envelopes once all of its sites are ready."""
         ready: dict[str, list[NodeId]] = {}
         for node, status in self._statuses.items():
-            for plan in status.envelopes:
-                ready.setdefault(plan, []).append(node)
-        for plan, sites in sorted(ready.items()):
-            is_complete = self.directory.planned_sites(plan).keys() == set(sites)
-            if is_complete and (effects := self._start_sum(plan, 1, sites, is_envelope=True)):
+            for run_id in status.envelopes:
+                ready.setdefault(run_id, []).append(node)
+        for run_id, sites in sorted(ready.items()):
+            is_complete = self.directory.planned_sites(run_id).keys() == set(sites)
+            if is_complete and (effects := self._start_sum(run_id, 1, sites, is_envelope=True)):
                 for node in sites:
                     self._statuses[node] = replace(self._statuses[node], envelopes=())
                 return effects

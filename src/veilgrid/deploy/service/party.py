@@ -1,4 +1,4 @@
-"""A party's part in the services: it computes sums and bills on shares."""
+"""The service of an MPC party, which computes sums, operating envelopes and bills on shares."""
 
 from functools import partial
 from typing import Any, Final
@@ -41,13 +41,13 @@ class PartyService(JobHost):
         return [] if machine is None else self.start(message, machine)
 
     def on_outcome(self, job: Job, outcome: Any) -> list[Effect]:
-        """Send a finished sum to the sites that count in it, unless the group was too small."""
+        """Send a finished sum to the sites that contributed, unless the group was too small."""
         if not (isinstance(job, SumJob) and isinstance(outcome, Outcome)):
             return []
         self.status.count_sum(is_finished=outcome.kind == "finished")
         if outcome.kind != "finished":
             return []
-        counted, rejected, values = (outcome.result[k] for k in ("counted", "rejected", "values"))
+        included, rejected, values = (outcome.result[k] for k in ("counted", "rejected", "values"))
         problem = (
             f"{format_names(rejected)} sent values beyond member_power_max_kw, which do not count"
         )
@@ -56,25 +56,28 @@ class PartyService(JobHost):
         if values is None:
             return []
         scale = 1 if job.is_envelope else INPUT_SCALE
-        result = SumResult(job_id(job), tuple(value / scale for value in values), len(counted))
-        return [Send(NodeId(site), result) for site in counted]
+        result = SumResult(job_id(job), tuple(value / scale for value in values), len(included))
+        return [Send(NodeId(site), result) for site in included]
 
     def _sum_machine(self, job: SumJob) -> Machine | None:
-        """Return the machine of a sum; None for envelopes that do not fit this party's bulletin."""
+        """Return a sum's state machine; None for envelopes that contradict the daily inputs."""
         deployment, lengths = self.settings.deployment, dict.fromkeys(job.sites, job.length)
         bounds = {site: self.input_bound(job, site) for site in job.sites}
         if not job.is_envelope:
-            least = self.directory.group_size_min(job.sites)
-            total = SumQuery(
-                kind="total", shape=(job.length,), min_group_size=least, input_bounds=bounds
+            min_group_size = self.directory.group_size_min(job.sites)
+            sum_query = SumQuery(
+                kind="total",
+                shape=(job.length,),
+                min_group_size=min_group_size,
+                input_bounds=bounds,
             )
-            program = partial(program_of, total)
+            program = partial(program_of, sum_query)
         elif query := envelope_query(self.directory, job.plan, bounds):
             program = partial(envelope_program, query)
             lengths = {site: len(buses) * query.bus_length for site, buses in query.buses.items()}
         else:
             return None
-        intake_s = deployment.patience_s if job.plan else _LIVE_INTAKE_S
+        input_timeout_s = deployment.patience_s if job.plan else _LIVE_INTAKE_S
         return CommitteeMember(
             self.settings.node,
             self.sum_terms(job),
@@ -86,9 +89,9 @@ class PartyService(JobHost):
             verify_keys=self.verify_keys(),
             randomness=SystemRandomness(),
             gateways=(),
-            intake_ns=round(intake_s * 1e9),
-            # A party that has all inputs must outwait one that still expects some.
-            patience_ns=round(max(intake_s / 2, _ROUND_TIMEOUT_S) * 1e9),
+            intake_ns=round(input_timeout_s * 1e9),
+            # A party that has all inputs must wait longer than one that still expects some.
+            patience_ns=round(max(input_timeout_s / 2, _ROUND_TIMEOUT_S) * 1e9),
         )
 
     def _bill_machine(self, job: BillJob) -> Machine:

@@ -1,4 +1,8 @@
-"""Billing periods of a deployment: the operator's terms, and the others' checks of them."""
+"""Billing periods of a deployment: the operator builds their terms, and the others validate them.
+
+The terms are the public inputs of a bill: time axis, members, prices and fees. Sites and MPC
+parties compare them with the daily inputs that the operator has published and they have stored.
+"""
 
 from collections import Counter
 from datetime import date, datetime, time, timedelta
@@ -24,7 +28,7 @@ from veilgrid.tables.reader import Notes
 MISSED_DAYS_MAX: Final = 7
 """The prices of a day are used for at most this many missed days after it."""
 _REUSED: Final = "the operator is unreachable"
-"""The start of the warning with which a member marks its own substitute for a bulletin."""
+"""The start of the warning with which a process marks daily inputs that it has reused."""
 _BY_HAND: Final = "bill it with `veilgrid bill`"
 
 
@@ -70,7 +74,7 @@ def period_of_terms(deployment: DeploymentFile, terms: BillingTerms) -> Period:
 
 
 def ended_periods(directory: Directory, now_s: float) -> list[Period]:
-    """Return the periods that have ended since the first stored bulletin, oldest first."""
+    """Return the periods that have ended since the first stored day, oldest first."""
     if not directory.days:
         return []
     deployment, first = directory.settings.deployment, min(directory.days)
@@ -104,8 +108,8 @@ def agreed_rules(deployment: DeploymentFile) -> dict[str, Any]:
 def make_job(directory: Directory, period: Period, notes: Notes | None = None) -> BillJob:
     """Return the terms of a period, with the prices and members that were published each day.
 
-    A day that the operator has missed gets those of an earlier day. ``notes`` receives a warning
-    for it, and the warnings about the table of shares.
+    A day that the operator has missed gets those of an earlier day. ``diagnostics`` receives a
+    warning for it, and the warnings about the table of shares.
 
     Raises
     ------
@@ -141,9 +145,11 @@ def make_job(directory: Directory, period: Period, notes: Notes | None = None) -
         raise InputError([Finding(where, problem, _BY_HAND)])
     if not spans:
         raise InputError([Finding(where, "has no members", "see hosted_members")])
-    owners = Counter(account.bus for account in spans)
+    owner_counts = Counter(account.bus for account in spans)
     accounts = {
-        account.bus if owners[account.bus] == 1 else f"{account.bus} ({account.node})": account
+        account.bus
+        if owner_counts[account.bus] == 1
+        else f"{account.bus} ({account.node})": account
         for account in spans
     }
     shares = agreed_shares(directory.settings, accounts, notes)
@@ -182,7 +188,7 @@ def objection(directory: Directory, job: BillJob, now_s: float) -> str:
     if problem := _form_objection(directory, job):
         return problem
     if period_of_terms(settings.deployment, terms) not in ended_periods(directory, now_s):
-        return "the period has not ended, or lies before this process's first bulletin"
+        return "the period has not ended, or lies before this process's first daily inputs"
     rules = agreed_rules(settings.deployment)
     if changed := [name for name, value in rules.items() if getattr(terms, name) != value]:
         return f"{changed[0]} differs from deployment.toml"
@@ -201,27 +207,32 @@ def objection(directory: Directory, job: BillJob, now_s: float) -> str:
 def party_objection(directory: Directory, job: BillJob) -> str:
     """Return why a party must not compute a bill under some terms; empty if it may.
 
-    A party checks what was published, which protects the members that have missed a bulletin. Fees,
-    shares and hosted members may have changed since the period, so it leaves those to the members.
+    A party checks what was published, which protects the members that have missed a day's inputs.
+    Fees, shares and the key ``hosted_members`` may have changed since the period, so it leaves
+    those to the members.
     """
     deployment = replace(directory.settings.deployment, hosted_members=())
-    hosted = [a.bus for a in job.accounts.values() if not member_buses(deployment, a.node, [a.bus])]
-    deployment = replace(deployment, hosted_members=tuple(hosted))
+    operator_run_buses = [
+        a.bus for a in job.accounts.values() if not member_buses(deployment, a.node, [a.bus])
+    ]
+    deployment = replace(deployment, hosted_members=tuple(operator_run_buses))
     return _form_objection(directory, job) or _bulletin_objection(directory, deployment, job)
 
 
 def _form_objection(directory: Directory, job: BillJob) -> str:
-    """Check the properties that all terms have, even if no bulletin of their period is stored."""
+    """Check the properties that all terms have, even if no day of their period is stored."""
     terms, horizon = job.terms, job.terms.horizon
     has_all_prices = len(terms.buy) == len(terms.sell) == horizon.interval_count
     if not has_all_prices or not np.isfinite([terms.buy, terms.sell]).all():
         return "they lack prices"
     try:
         period = period_of_terms(directory.settings.deployment, terms)
-        opens, closes = horizon.local_time(0), horizon.local_time(horizon.interval_count)
+        start_time, end_time = horizon.local_time(0), horizon.local_time(horizon.interval_count)
     except (SetupError, OverflowError):
         return "their time axis is invalid"
-    if {opens.time(), closes.time()} != {time()} or not opens.date() < closes.date() <= period.end:
+    if {start_time.time(), end_time.time()} != {
+        time()
+    } or not start_time.date() < end_time.date() <= period.end:
         return "they do not cover whole days of one period"
     if terms.power_max_kw != POWER_MAX_KW:
         return f"their bound on readings is not {POWER_MAX_KW:g} kW"
@@ -234,23 +245,23 @@ def _form_objection(directory: Directory, job: BillJob) -> str:
     for member in terms.members:
         is_inside = 0 <= member.first < member.end <= horizon.interval_count
         if not is_inside or any(
-            horizon.local_time(at).time() != time() for at in (member.first, member.end)
+            horizon.local_time(interval).time() != time() for interval in (member.first, member.end)
         ):
             return f"the membership of {member.name} does not consist of whole days"
     return ""
 
 
 def _bulletin_objection(directory: Directory, deployment: DeploymentFile, job: BillJob) -> str:
-    """Compare the time axis, the prices and the members with the stored bulletins."""
+    """Compare the time axis, the prices and the members with the stored daily inputs."""
     terms, horizon = job.terms, job.terms.horizon
     published = {
         day: recorded
         for day in period_of_terms(deployment, terms).days()
         if (recorded := directory.days.get(day)) and _is_final(deployment, day, recorded)
     }
-    axes = [recorded.inputs.horizon for recorded in (published or directory.days).values()]
-    if axes and (horizon.interval_minutes, horizon.zone) not in [
-        (axis.interval_minutes, axis.zone) for axis in axes
+    horizons = [recorded.inputs.horizon for recorded in (published or directory.days).values()]
+    if horizons and (horizon.interval_minutes, horizon.zone) not in [
+        (axis.interval_minutes, axis.zone) for axis in horizons
     ]:
         return "their interval length or time zone is not the one that was published"
     members = {job.accounts[member.name]: member for member in terms.members}
@@ -273,7 +284,7 @@ def _bulletin_objection(directory: Directory, deployment: DeploymentFile, job: B
 
 
 def _is_final(deployment: DeploymentFile, day: date, recorded: RecordedDay) -> bool:
-    """Return whether a stored bulletin is the operator's, and no re-plan can have replaced it."""
+    """Return whether a day's inputs are the operator's, and no re-plan can have replaced them."""
     last_run = Turn(0.0, str(day), max(deployment.replans, default=""))
     is_reused = any(warning.startswith(_REUSED) for warning in recorded.inputs.warnings)
     return not is_reused and recorded.inputs.turn >= last_run.slug

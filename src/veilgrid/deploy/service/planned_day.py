@@ -31,7 +31,7 @@ from veilgrid.grid.network import Floats
 from veilgrid.scenario.folders import open_scenario
 
 _PRICE_TOLERANCE: Final = 0.02
-"""A site's price beyond the tariff by this share of its level shows that a network limit binds."""
+"""A nodal price beyond the tariff by this fraction of the highest price indicates congestion."""
 
 
 @dataclass(kw_only=True)
@@ -62,12 +62,14 @@ class PlannedSite:
 class PlannedDay:
     """One plan of the process's sites, and the community's day-ahead sums once they are known.
 
+    The day-ahead sums add up all members' planned demand and forecast errors under MPC.
+
     Attributes
     ----------
     unit_kw
         The base power.
     buses
-        The bus of each topic label.
+        The bus of each site, by its label in MQTT topics.
     members
         The buses that share energy. Vacant buses are planned too, but count in no sum.
     envelopes
@@ -133,9 +135,9 @@ def load_planned_day(settings: Settings, plan: Path, data: Path) -> PlannedDay:
         members=member_buses(settings.deployment, settings.me.node, buses),
     )
     errors, terms = read_forecast_errors(data), site_terms(scenario, model_day)
-    exact = np.zeros((HISTORY_DAYS, horizon.interval_count))
-    bulletin = load_record(settings, plan.stem, Bulletin)
-    limit_mw = np.inf if bulletin is None else np.array(bulletin.inputs.limit_mw)
+    zero_errors = np.zeros((HISTORY_DAYS, horizon.interval_count))
+    daily_inputs = load_record(settings, plan.stem, Bulletin)
+    limit_mw = np.inf if daily_inputs is None else np.array(daily_inputs.inputs.limit_mw)
     for bus, entry in zip(buses, entries, strict=True):
         index = names.index(bus)
         model = site_model(model_day.sites[index], scenario.devices, base_mva)
@@ -144,9 +146,9 @@ def load_planned_day(settings: Settings, plan: Path, data: Path) -> PlannedDay:
         day.sites[bus] = PlannedSite(
             model=model,
             plan=setpoints,
-            errors=errors.get(bus, exact),
-            load_errors=errors.get(error_key(bus, LOAD), errors.get(bus, exact)),
-            reactive_errors=errors.get(error_key(bus, REACTIVE), exact),
+            errors=errors.get(bus, zero_errors),
+            load_errors=errors.get(error_key(bus, LOAD), errors.get(bus, zero_errors)),
+            reactive_errors=errors.get(error_key(bus, REACTIVE), zero_errors),
             terms=terms[index],
             held=_limit_to_plan(terms[index], model.net_demand(setpoints)[0], price, limit_mw),
             has_forecast=bus in errors,

@@ -1,4 +1,4 @@
-"""Run the services of a process in background threads, beside its day-ahead planning."""
+"""Run the services of a process in background threads, alongside its day-ahead planning."""
 
 import asyncio
 import contextlib
@@ -43,7 +43,7 @@ _log = logging.getLogger("veilgrid.node")
 def running_services(
     settings: Settings, plans: Path, render: Render, publish: Callable[..., object] = dict
 ) -> Iterator[None]:
-    """Run the device link, the controller and the service links, as far as they are configured.
+    """Run the MQTT device link, the controller and the MPC jobs, as far as they are configured.
 
     Bills go to ``plans/bills``, with the printable files that ``render`` returns. ``publish``
     receives the problems and counters of :class:`ServiceStatus`.
@@ -67,8 +67,8 @@ def running_services(
     if role == "site" and (broker := settings.broker) is not None:
 
         def serve_devices() -> None:
-            agreed, folder = AgreedPlans(settings, ()), reports_folder(settings)
-            agent = DeviceAgent(agreed, folder, _log.info, agreed.signals, controller)
+            agreed_plans, folder = AgreedPlans(settings, ()), reports_folder(settings)
+            agent = DeviceAgent(agreed_plans, folder, _log.info, agreed_plans.signals, controller)
             report = partial(status.set_failure, _DEVICES)
             DeviceLink(broker, agent, settings.me.node, report).run(stopped.is_set)
 
@@ -151,32 +151,32 @@ async def _serve(
         run=Run("live sums and billing", digest),
     )
     certificate = settings.credentials.certificate
-    version, current, running = certificate.read_bytes(), None, None
+    certificate_pem, known_peers, task = certificate.read_bytes(), None, None
     try:
         if controller is None and settings.me.port is not None:
             port = settings.me.port + settings.deployment.service_offset
             process.listen(settings.listen_host, port)
         process.build()
-        running = asyncio.create_task(process.run(()))
+        task = asyncio.create_task(process.run(()))
         _log.info("%s is ready for live sums and billing", settings.node)
-        while not stopped.is_set() and not running.done():
+        while not stopped.is_set() and not task.done():
             directory.refresh()
-            if directory.peers() != current:
-                current = directory.peers()
-                process.update_peers(current)
+            if directory.peers() != known_peers:
+                known_peers = directory.peers()
+                process.update_peers(known_peers)
                 peers.clear()
-                peers.update(peer.node for peer in current)
-            if certificate.read_bytes() != version:
-                version = certificate.read_bytes()
+                peers.update(peer.node for peer in known_peers)
+            if certificate.read_bytes() != certificate_pem:
+                certificate_pem = certificate.read_bytes()
                 process.rotate()
-            await asyncio.wait({running}, timeout=_POLL_S)
-            if not running.done():
+            await asyncio.wait({task}, timeout=_POLL_S)
+            if not task.done():
                 status.set_failure(_LINKS, "")
     finally:
         try:
-            if running is not None:
+            if task is not None:
                 await process.stop()
-                await running
+                await task
         finally:
             await process.close()
     return 0

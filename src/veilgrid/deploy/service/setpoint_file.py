@@ -15,7 +15,7 @@ if TYPE_CHECKING:
     from veilgrid.deploy.devices.mqtt_topics import LiveSetpoint
 
 _WRITE_INTERVAL_S: Final = 15.0
-"""Set-points change every second. Writing them less often spares a small host's flash memory."""
+"""Set-points change every second. Writing them less often limits wear on flash memory."""
 
 
 class Setpoints(msgspec.Struct, frozen=True):

@@ -1,4 +1,8 @@
-"""A site process's part in the services: it submits shares and receives sums and statements."""
+"""The service of a site process, which submits secret-shared inputs and receives the results.
+
+The results are sums over all sites for real-time control, operating envelopes, and the statements
+of each billing period.
+"""
 
 import logging
 import math
@@ -110,7 +114,7 @@ class SiteService(JobHost):
         return []
 
     def _on_sum(self, job: SumJob) -> list[Effect]:
-        controller, terms = self._controller, self.sum_terms(job)
+        controller, committee = self._controller, self.sum_terms(job)
         if self.settings.node not in job.sites:
             return []
         if job.is_envelope:
@@ -124,19 +128,19 @@ class SiteService(JobHost):
         encoded, bound = encode_input(summand.values), self.input_bound(job, self.settings.node)
         problem = "this process's input to a sum exceeds what member_power_max_kw allows"
         self.status.set_warning("power_limit", problem if np.abs(encoded).max() > bound else "")
-        # An input that is cut off would make envelopes unsafe, so the parties get to reject it.
+        # A clipped input would make envelopes unsafe, so it is left to the parties to reject it.
         inputs = [encoded if job.is_envelope else encoded.clip(-bound, bound)]
 
         def submissions(call: Call, session: bytes) -> list[Submission]:
-            """Answer only the first call: sums of one input in two groups could reveal it."""
+            """Submit in the first round only: sums over two groups could reveal the input."""
             if not inputs:
                 return []
-            keys = [box_of(self.directory.key(party)) for party in terms.names(call.members)]
+            keys = [box_of(self.directory.key(party)) for party in committee.names(call.members)]
             secrets: dict[str, Any] = {"signer": self.signer, "randomness": SystemRandomness()}
             node, values = self.settings.node, inputs.pop()
             return [submit(session, node, values, degree=call.degree, box_keys=keys, **secrets)]
 
-        gateway = Gateway(terms, self.directory.operator, submissions, self.verify_keys())
+        gateway = Gateway(committee, self.directory.operator, submissions, self.verify_keys())
         effects = self.start(job, gateway)
         if not job.plan:
             if self._live_sum in self._pending:
@@ -152,10 +156,15 @@ class SiteService(JobHost):
             return
         summand, reports = self._pending[result.job]
         reports[sender] = result
-        agreed, count = Counter(reports.values()).most_common(1)[0]
-        if count > self.directory.degree and len(agreed.values) == math.prod(summand.result_shape):
+        majority_result, count = Counter(reports.values()).most_common(1)[0]
+        if count > self.directory.degree and len(majority_result.values) == math.prod(
+            summand.result_shape
+        ):
             del self._pending[result.job]
-            summand.on_sum(np.reshape(agreed.values, summand.result_shape), agreed.contributors)
+            summand.on_sum(
+                np.reshape(majority_result.values, summand.result_shape),
+                majority_result.contributors,
+            )
             self.status.count_sum(is_finished=True)
             self.status.set_failure("sums", "")
 
@@ -168,16 +177,16 @@ class SiteService(JobHost):
             The terms are not acceptable.
         """
         label = period_of_terms(self.settings.deployment, job.terms).label
-        record, fixed = self._records.by_label.get(label), replace(job, issued_s=0.0)
+        record, undated_job = self._records.by_label.get(label), replace(job, issued_s=0.0)
         problem = objection(self.directory, job, self.clock()) if record is None else ""
-        if record is not None and record.job != fixed:
+        if record is not None and record.job != undated_job:
             problem = "they differ from those of the first run"
         if problem:
             raise SetupError(
                 f"the billing terms of the period from {label} are rejected: {problem}"
             )
         if record is None:
-            self._records.save(label, PeriodRecord(fixed))
+            self._records.save(label, PeriodRecord(undated_job))
         return label, self._records.by_label[label]
 
     def _on_bill(self, job: BillJob) -> list[Effect]:
