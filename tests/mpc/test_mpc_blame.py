@@ -1,10 +1,10 @@
-"""A short run of the campaign in mpc_naming.py, which checks who is blamed."""
+"""A short run of the randomised trials in mpc_naming.py, which checks who is blamed."""
 
 from tests.support.mpc_naming import campaign, run_trial
 
 
 def test_nobody_honest_is_named_and_somebody_corrupt_is() -> None:
-    """A part of the campaign; docs/protocols/mpc.md 9 names the command for all of it."""
+    """These are a few of the trials; docs/protocols/mpc.md 9 gives the command for a full run."""
     counts = campaign(200)
     assert sum(counts.values()) == 200
     assert sum(count for (_, kind), count in counts.items() if "cheated" in kind) > 60

@@ -210,7 +210,7 @@ def test_fallbacks_stand_in_for_the_missing_and_the_invalid() -> None:
 
 
 def test_a_submission_that_reached_only_some_parties_is_forwarded_or_excluded() -> None:
-    """A client gains nothing by sending to only one party, or by sending one garbage."""
+    """A client gains nothing by sending to only one party, or by sending garbage to one."""
     layout = histogram()
     inputs = inputs_of(layout, np.clip(VALUES, 2, 20))
     committee = Committee(3, 1, layout)

@@ -71,7 +71,7 @@ def common_divisor(a: int, b: int) -> int:
 
 @given(pairs=st.lists(st.tuples(elements, elements), min_size=1, max_size=20))
 def test_prime_kernels_agree_with_integers(pairs: list[tuple[int, int]]) -> None:
-    """A wrong carry would show up as a wrong sum of somebody's money."""
+    """A wrong carry would give a wrong payment."""
     a, b = PRIME_FIELD.vector(x for x, _ in pairs), PRIME_FIELD.vector(y for _, y in pairs)
     assert PRIME_FIELD.numbers(prime.add(a, b)) == [(x + y) % PRIME for x, y in pairs]
     assert PRIME_FIELD.numbers(prime.subtract(a, b)) == [(x - y) % PRIME for x, y in pairs]
@@ -88,7 +88,7 @@ any_words = st.one_of(st.integers(0, 2**128 - 1), st.sampled_from([2**128 - 1, P
 
 @given(pairs=st.lists(st.tuples(elements, any_words), min_size=1), times=st.sampled_from([1, 999]))
 def test_sums_of_products_of_any_words_are_exact(pairs: list[tuple[int, int]], times: int) -> None:
-    """They are reduced only once, at the end, and words from peers enter them unreduced."""
+    """Sums of products are reduced only at the end, and peers' words enter them unreduced."""
     factors, words = (PRIME_FIELD.vector(side) for side in zip(*pairs * times, strict=True))
     right = [times * sum(x * y for x, y in pairs) % PRIME]
     blocks = words.reshape(-1, 1, 2)
@@ -102,7 +102,7 @@ small = st.one_of(st.integers(-3, 3), st.sampled_from([2**30 - 1, 2**30, 1 - 2**
 
 @given(pairs=st.lists(st.tuples(small, any_words), min_size=1), times=st.sampled_from([1, 999]))
 def test_small_multiples_of_any_words_are_exact(pairs: list[tuple[int, int]], times: int) -> None:
-    """Their factors take one word, and signs are complements."""
+    """Small factors take one word, and negative ones are handled by complementing."""
     factors = encode(x for x, _ in pairs * times)
     result = prime.combine(
         factors, PRIME_FIELD.vector(y for _, y in pairs * times).reshape(-1, 1, 2)
@@ -123,7 +123,7 @@ def test_coefficients_of_consecutive_points_equal_those_of_lagrange(
 
 @given(counts=st.lists(st.sampled_from([0, 1, 7, 2047, 2048, 2049, 40_001]), min_size=1))
 def test_a_stream_is_the_same_however_it_is_cut(counts: list[int]) -> None:
-    """A word that came twice would mask two secrets."""
+    """A repeated word would mask two secrets."""
     cut, whole = (keyring_of(1, 3, 1, derive_keys(3, 1, b""), b"") for _ in range(2))
     pieces = [cut.random(BINARY_FIELD, count) for count in counts]
     assert np.array_equal(np.concatenate(pieces), whole.random(BINARY_FIELD, sum(counts)))
@@ -290,7 +290,7 @@ def test_mpyc_opens_our_shares_and_we_open_its(n: int, degree: int) -> None:
 
 @pytest.mark.parametrize(("n", "degree"), SIZES)
 def test_opening_detects_all_wrong_shares_and_names_only_their_senders(n: int, degree: int) -> None:
-    """Up to n - degree - 1 wrong shares never pass; nobody honest is named."""
+    """Up to n - degree - 1 wrong shares never pass; no honest party is blamed."""
     rng = random.Random(n * 10 + degree)
     secrets = [5, -7, 2**80]
     for trial in range(20):

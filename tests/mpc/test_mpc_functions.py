@@ -219,7 +219,7 @@ def signs(dropped: int) -> Callable[..., Any]:
 def test_revealed_signs_are_exact_and_dropped_bits_matter_only_near_zero(
     n: int, degree: int
 ) -> None:
-    """The network step of a sealed day follows these bits, and one wrong bit moves all prices."""
+    """The sealed scheme's network subproblem uses these bits; a wrong one changes all prices."""
     rng = random.Random(n)
     close = [0, 1, -1, BOUND, -BOUND]
     values = [*close, *(rng.randrange(-BOUND, BOUND) for _ in range(70))]

@@ -71,11 +71,11 @@ class Gateways(Committee):
                 assert [mailbox.accept(submission) for mailbox in self.mailboxes] == [""] * self.n
 
 
-@pytest.fixture(autouse=True, params=["kept", "worked out anew"])
+@pytest.fixture(autouse=True, params=["stored", "recomputed"])
 def _small(monkeypatch: pytest.MonkeyPatch, request: pytest.FixtureRequest) -> None:
     """Use three gateways for nine clients, and validate two clients at a time."""
     monkeypatch.setattr(gateways, "ELEMENTS_MAX", 3 * histogram().size)
-    monkeypatch.setattr(gateways, "KEPT_MAX", 0 if request.param != "kept" else 1 << 25)
+    monkeypatch.setattr(gateways, "KEPT_MAX", 0 if request.param != "stored" else 1 << 25)
     monkeypatch.setattr(batch, "_ELEMENTS", 2 * histogram().size)
 
 

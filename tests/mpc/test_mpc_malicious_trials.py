@@ -24,7 +24,7 @@ from veilgrid.secret import SystemRandomness
 
 
 def test_no_wrong_output_is_accepted() -> None:
-    """A part of the campaign; docs/protocols/mpc.md quotes the full one."""
+    """These are a few of the trials; docs/protocols/mpc.md 9 gives the command for a full run."""
     counts = campaign(500)
     assert sum(counts.values()) == 500
     assert sum(count for (_, outcome), count in counts.items() if outcome == "detected") > 250
@@ -32,7 +32,7 @@ def test_no_wrong_output_is_accepted() -> None:
 
 @pytest.mark.parametrize(("n", "degree"), SIZES)
 def test_honest_trials_end_right(n: int, degree: int) -> None:
-    """The trials would prove nothing if they never ended well."""
+    """The trials would prove nothing if every run aborted."""
 
     class Honest(Deviation):
         def said(self, sender: int, receiver: int, number: int, outgoing: Round) -> Any:

@@ -1,4 +1,4 @@
-"""Party state machines: a deviation aborts, no honest party is named, no wrong result counts."""
+"""Party state machines: a deviation aborts, no honest party is blamed, no result is wrong."""
 
 import random
 from collections.abc import Callable
@@ -81,7 +81,7 @@ def verdicts(
 def check_aborted(
     outcomes: dict[NodeId, Any], attackers: set[NodeId], *, all_of_them: bool
 ) -> None:
-    """Check that honest parties abort, and name only liars or list them among the suspects."""
+    """Check that honest parties abort, and blame only malicious parties or suspect them."""
     aborted = 0
     for name, outcome in outcomes.items():
         if isinstance(outcome, Finished):
@@ -119,7 +119,7 @@ def test_lies_to_kings_abort_too(two_faced: bool, monkeypatch: pytest.MonkeyPatc
     """Large vectors are opened through kings, in private messages."""
     monkeypatch.setattr(engine, "KING_WORDS", 6)
     last = round_count(3, 1)
-    # With other seeds, a lie may hit the padding of the last king's slice and have no effect.
+    # With other seeds, a change may hit the padding of the last king's slice and be harmless.
     rng = random.Random(7)
     for number in sorted(rng.sample(range(last), 9)):
         attacker = rng.choice(names_of(3))
@@ -181,7 +181,7 @@ def test_a_party_that_falls_silent_is_named_as_silent(after: int) -> None:
 
 
 def test_rushing_gives_no_advantage() -> None:
-    """A rushing party that is otherwise honest changes nothing; one that lies causes an abort."""
+    """A rushing party that is otherwise honest changes nothing; one that cheats causes an abort."""
     attacker = NodeId("p3")
     peers = [NodeId("p1"), NodeId("p2")]
     outcomes = verdicts(3, 1, attacker, lambda party: Rushing(party, peers, 10**9))
@@ -234,7 +234,7 @@ def test_a_false_alarm_aborts_and_names_nobody() -> None:
 
 @pytest.mark.parametrize("seed", range(4))
 def test_network_faults_give_the_right_result_or_a_timeout(seed: int) -> None:
-    """Under loss, delay, duplication and reordering, nobody is named as a cheater."""
+    """Under loss, delay, duplication and reordering, no party is blamed for cheating."""
     rng = random.Random(seed)
     weather = CALM if seed == 0 else Weather.draw(rng, crashed_max=0)
     machines = parties_of(3, 1, program, seed=seed, patience_ns=500_000_000, patience_count=40)

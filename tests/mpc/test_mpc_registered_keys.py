@@ -85,7 +85,7 @@ def good_inputs(layout: Any) -> np.ndarray:
 
 @pytest.mark.parametrize(("n", "degree"), [(3, 1), (5, 2)])
 def test_a_round_of_registered_clients_equals_the_cleartext_result(n: int, degree: int) -> None:
-    """Missing and invalid inputs are named as with signed messages."""
+    """Missing and invalid inputs are flagged as with signed messages."""
     layout = histogram()
     inputs = good_inputs(layout)
     inputs[5, layout.start("bin")] = 7
@@ -124,7 +124,7 @@ def test_no_single_party_can_forge_a_message_and_no_message_counts_twice() -> No
 
 
 def test_a_client_with_some_wrong_macs_gets_no_party_blamed() -> None:
-    """With one wrong MAC the other parties vouch for the input, and with two it is missing."""
+    """With one wrong MAC the other parties still form a quorum; with two the input is missing."""
     layout = histogram()
     inputs = good_inputs(layout)
     committee = Registered(3, 1, layout)

@@ -99,7 +99,7 @@ def test_a_party_that_accuses_the_witness_or_nobody_is_blamed() -> None:
 
 
 def test_a_party_that_may_have_waited_for_a_forwarded_message_is_not_blamed() -> None:
-    """Otherwise withholding private words would get an honest party blamed for being late."""
+    """Otherwise withholding a private payload would get an honest party blamed for being late."""
     committee = Committee(3)
     committee.tick(WITNESS, 2)
     state = committee.parties[WITNESS].state

@@ -129,5 +129,5 @@ def test_the_folds_of_a_check_keep_their_error_bound(field: Any) -> None:
             assert 2 <= width <= 64
             degrees, left = degrees + 2 * (width - 1), -(-left // width)
         assert 1 <= width <= 64
-        worst = max(worst, degrees + 2 * width)  # The last fold has a random block more.
+        worst = max(worst, degrees + 2 * width)  # The last fold has one extra random block.
     assert 100 < worst < 2**9

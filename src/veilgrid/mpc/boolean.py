@@ -1,11 +1,17 @@
 """Boolean circuits on bit-sliced shares, and conversion between bits and numbers [mpc 5].
 
-One masked opening splits a number into summands, each of which is known to one set of parties, so
-that their bits can be shared without communication. Adding the summands in a Boolean circuit gives
-the bits of the number. Comparison, equality and truncation are built on this.
+One masked opening splits a number into summands, each of which is known to one *set* of ``n -
+degree`` parties with a common key (:mod:`veilgrid.mpc.prss`), so that their bits can be shared
+without communication. Adding the summands in a Boolean circuit gives the bits of the number.
+Comparison, equality and truncation are built on this.
 
 Bit planes have shape (plane, word, 3): a word holds 64 numbers, and a share in GF(8) has three
-bits. Names that contain *octal* refer to such shares over GF(8).
+bits.
+
+A mask is either uniform in the field or *short*, that is small enough never to wrap around the
+prime. With a uniform mask, numbers are shifted left by a few *guard bits*, which absorb the
+wrap-arounds. A comparison may ignore the lowest ``dropped_bits`` of each summand, which saves gates
+but makes it inexact near zero.
 """
 
 from collections.abc import Sequence
@@ -26,7 +32,7 @@ from veilgrid.mpc.rounds import Steps, together
 from veilgrid.mpc.shares import Shares, concatenate
 
 MASK_BITS: Final = 119
-"""Bits of each summand of a short mask: 35 of them and the number stay below 2**126."""
+"""Bit length of each summand of a short mask, so that 35 summands plus a number fit 126 bits."""
 
 HIDING_BITS: Final = 40
 """Statistical security of a short mask: its opening leaks with probability at most 2**-40."""
@@ -78,20 +84,21 @@ def magnitude_bits(x: Shares) -> int:
 
 
 def spare_bits(engine: Arithmetic) -> int:
-    """Return the number of low bits that absorb the wrap-arounds of a mask modulo the prime."""
+    """Return the number of low guard bits that absorb a mask's wrap-arounds modulo the prime."""
     return len(_all_sets(engine)).bit_length()
 
 
 def _split(engine: Arithmetic, x: Shares, offset: int) -> Steps[_Split]:
     """Reveal the non-negative ``x + offset`` under a mask that is uniform in the field.
 
-    Modulo ``2**127``, the summands add up to ``(x + offset) * 2**spare`` plus a remainder below
-    ``2**spare``. Their sums in the field and in the integers differ by a multiple of the prime that
-    is smaller than the number of summands, and each multiple subtracts one from the low bits.
+    Modulo ``2**127``, the summands add up to ``(x + offset) * 2**guard_bits`` plus a remainder
+    below ``2**guard_bits``. Their sums in the field and in the integers differ by a multiple of the
+    prime that is smaller than the number of summands, and each multiple subtracts one from the low
+    bits.
     """
-    spare = spare_bits(engine)
-    lifted = (x + offset) * 2**spare + (2**spare - 1)
-    return (yield from _reveal_masked(engine, lifted, 0, UNIFORM_HIGH_WORD))
+    guard_bits = spare_bits(engine)
+    scaled = (x + offset) * 2**guard_bits + (2**guard_bits - 1)
+    return (yield from _reveal_masked(engine, scaled, 0, UNIFORM_HIGH_WORD))
 
 
 def _split_short(engine: Arithmetic, x: Shares, offset: int, shift: int) -> Steps[_Split]:
@@ -102,14 +109,20 @@ def _split_short(engine: Arithmetic, x: Shares, offset: int, shift: int) -> Step
     multiplications are therefore verified first.
     """
     yield from engine.settle()
-    top = np.uint64(2 ** (MASK_BITS - 64) - 1)
-    return (yield from _reveal_masked(engine, x + offset, len(_all_sets(engine)) - 1 + shift, top))
+    high_word_mask = np.uint64(2 ** (MASK_BITS - 64) - 1)
+    return (
+        yield from _reveal_masked(
+            engine, x + offset, len(_all_sets(engine)) - 1 + shift, high_word_mask
+        )
+    )
 
 
 def _reveal_masked(engine: Arithmetic, x: Shares, extra: int, top: np.uint64) -> Steps[_Split]:
-    """Reveal ``x`` masked; return summands of ``x + extra`` less one for each but the first.
+    """Open ``x`` under a mask, and return its split into summands.
 
-    The high words of masks stay within ``top``.
+    The high word of each set's mask is limited to ``high_word_mask``. All summands but the first
+    are bitwise complements of masks, so together they equal ``x + extra`` minus one for each of
+    those.
     """
     source, count = engine.source, len(x)
     masks: dict[tuple[int, ...], Words] = {}
@@ -178,9 +191,9 @@ def _block_carries(engine: Arithmetic, u: Words, v: Words) -> Steps[tuple[Words,
         count, carry = len(a), generate[: len(a)]
         # The propagate bit of the lowest block is never used.
         left = np.concatenate([a ^ carry, propagate[1:count]])
-        joined = yield from engine.both(left, np.concatenate([b ^ carry, a[1:] ^ b[1:]]))
-        generate = np.concatenate([joined[:count] ^ carry, generate[count:]])
-        propagate[1:count] = joined[count:]
+        products = yield from engine.both(left, np.concatenate([b ^ carry, a[1:] ^ b[1:]]))
+        generate = np.concatenate([products[:count] ^ carry, generate[count:]])
+        propagate[1:count] = products[count:]
     return generate, propagate
 
 
@@ -194,32 +207,32 @@ def _block_size(planes: int) -> int:
 
 
 def top_carry(engine: Arithmetic, generate: Words, propagate: Words) -> Steps[Words]:
-    """Return the carry out of all planes: (plane, word, 3) twice gives (word, 3)."""
+    """Return the final carry (word, 3), given generate and propagate bits (plane, word, 3)."""
     while generate.shape[0] > 1:
         pairs = generate.shape[0] // 2
         g_low, g_high = generate[0 : 2 * pairs : 2], generate[1 : 2 * pairs : 2]
         p_low, p_high = propagate[0 : 2 * pairs : 2], propagate[1 : 2 * pairs : 2]
         # The propagate bit of the lowest segment is never used.
         factors = np.concatenate([p_high, p_high[1:]])
-        joined = yield from engine.both(factors, np.concatenate([g_low, p_low[1:]]))
+        products = yield from engine.both(factors, np.concatenate([g_low, p_low[1:]]))
         g_rest, p_rest = generate[2 * pairs :], propagate[2 * pairs :]
-        generate = np.concatenate([g_high ^ joined[:pairs], g_rest])
-        propagate = np.concatenate([p_low[:1], joined[pairs:], p_rest])
+        generate = np.concatenate([g_high ^ products[:pairs], g_rest])
+        propagate = np.concatenate([p_low[:1], products[pairs:], p_rest])
     carry: Words = generate[0]
     return carry
 
 
 def _add_all(engine: Arithmetic, terms: list[Words], positions: Sequence[int]) -> Steps[Words]:
-    """Return the bits of the sum at the ``positions`` positions."""
+    """Add the terms, and return the bits of their sum at the given positions."""
     u, v = yield from carry_save_add(engine, terms)
     total = u ^ v
     generate = yield from engine.both(u[:-1], v[:-1])
     # The generate bits of all positions, then their propagate bits.
     wires, count = np.concatenate([generate, total[:-1]]), len(generate)
-    for left, right, into in _prefix_levels(count, tuple(positions)):
-        joined = yield from engine.both(wires[left], wires[right])
-        wires[into[into >= count]] = 0
-        wires[into] ^= joined
+    for left, right, outputs in _prefix_levels(count, tuple(positions)):
+        products = yield from engine.both(wires[left], wires[right])
+        wires[outputs[outputs >= count]] = 0
+        wires[outputs] ^= products
     total[1:] ^= wires[:count]
     return total[list(positions)]
 
@@ -254,23 +267,23 @@ def _ones(template: Words) -> Words:
 def negative_bits(engine: Arithmetic, x: Shares, dropped: int = 0, added: int = 0) -> Steps[Words]:
     """Return bit-sliced shares (word, 3) of whether each element is negative [mpc 5.3].
 
-    Dropping the lowest ``dropped`` bits rounds every summand down, so an element appears smaller by
-    less than :func:`dropped_error_max`. It appears larger by ``added``.
+    Ignoring the lowest ``dropped_bits`` rounds every summand down, so an element appears smaller by
+    less than :func:`dropped_bits_error_max`. ``offset`` is added to each element beforehand.
     """
-    bits, spare = (
+    bits, guard_bits = (
         magnitude_bits(x.claim(x.bound + dropped_error_max(engine, dropped))),
         spare_bits(engine),
     )
-    invariant(0 <= dropped < bits, "some bits are left to compare")
-    first = dropped + spare if dropped else 0
+    invariant(0 <= dropped < bits, "a comparison does not drop all bits")
+    first = dropped + guard_bits if dropped else 0
     split = yield from _split(engine, x, 2**bits + added)
-    terms = _planes(engine, split, bits + spare + 1 - first, first=first)
+    terms = _planes(engine, split, bits + guard_bits + 1 - first, first=first)
     del split
     return (yield from _top_bits(engine, terms))
 
 
 def dropped_error_max(engine: Arithmetic, dropped: int) -> int:
-    """Return the maximum error of a sum whose summands lack their lowest ``dropped`` bits."""
+    """Return the maximum error of a sum whose summands lack their lowest ``dropped_bits``."""
     return len(_all_sets(engine)) << dropped if dropped else 0
 
 
@@ -313,8 +326,8 @@ class SignBits:
 def signs(engine: Arithmetic, x: Shares, dropped: int) -> Steps[SignBits]:
     """Compute shared sign bits for :func:`open_signs` [mpc 5.3].
 
-    If the lowest ``dropped`` bits of the summands are ignored, a sign is correct unless the element
-    is closer to zero than ``2**dropped`` times half the number of summands.
+    If the lowest ``dropped_bits`` of the summands are ignored, a sign is correct unless the element
+    is closer to zero than ``2**dropped_bits`` times half the number of summands.
     """
     if not len(x):
         return SignBits.public([])
@@ -324,16 +337,16 @@ def signs(engine: Arithmetic, x: Shares, dropped: int) -> Steps[SignBits]:
 
 def open_signs(engine: Arithmetic, vectors: Sequence[SignBits]) -> Steps[list[list[int]]]:
     """Reveal several vectors of signs directly in GF(8), after one multiplication check."""
-    hidden = np.concatenate([vector.hidden for vector in vectors])
-    if len(hidden):
+    shares = np.concatenate([vector.hidden for vector in vectors])
+    if len(shares):
         yield from engine.agree()
-        hidden = yield from engine.reveal_octal(hidden)
-    data = np.ascontiguousarray(hidden[:, 0], "<u8").view(np.uint8)
-    bits, at, results = np.unpackbits(data, bitorder="little"), 0, []
+        shares = yield from engine.reveal_octal(shares)
+    data = np.ascontiguousarray(shares[:, 0], "<u8").view(np.uint8)
+    bits, offset, results = np.unpackbits(data, bitorder="little"), 0, []
     for vector in vectors:
-        opened = bits[at : at + len(vector.known)] if len(vector.hidden) else 0
+        opened = bits[offset : offset + len(vector.known)] if len(vector.hidden) else 0
         results.append((vector.known.astype(np.uint8) | opened).tolist())
-        at += 64 * len(vector.hidden)
+        offset += 64 * len(vector.hidden)
     return results
 
 
@@ -345,12 +358,12 @@ def is_any_negative(engine: Arithmetic, vectors: Sequence[SignBits]) -> Steps[bo
     """
     if any(vector.known.any() for vector in vectors):
         return True
-    hidden = np.concatenate([vector.without_padding() for vector in vectors])
-    if not len(hidden):
+    shares = np.concatenate([vector.without_padding() for vector in vectors])
+    if not len(shares):
         return False
     stream = Stream((yield from engine.coin()).to_bytes(16, "little"), b"any")
-    planes = np.ascontiguousarray(hidden.T)
-    subsets = (planes & stream.words(len(hidden)) for _ in range(64))
+    planes = np.ascontiguousarray(shares.T)
+    subsets = (planes & stream.words(len(shares)) for _ in range(64))
     sums = np.array([np.bitwise_xor.reduce(subset, axis=1) for subset in subsets])
     # After these rotations, every bit position holds the sum of all.
     for rotation in np.array([32, 16, 8, 4, 2, 1], np.uint64):
@@ -370,9 +383,9 @@ def truncate_nearly(engine: Arithmetic, x: Shares, shift: int) -> Steps[Shares]:
     invariant(0 < shift <= COMPARABLE_BITS, "the number of dropped bits is in range")
     size = max(magnitude_bits(x), shift)
     split = yield from _split_short(engine, x, 2**size, 0)
-    sets = len(_all_sets(engine))
-    quotient: Shares = _high_bits(engine, split, shift) - (2 ** (size - shift) + sets // 2)
-    return quotient.claim((x.bound >> shift) + 1 + sets)
+    set_count = len(_all_sets(engine))
+    quotient: Shares = _high_bits(engine, split, shift) - (2 ** (size - shift) + set_count // 2)
+    return quotient.claim((x.bound >> shift) + 1 + set_count)
 
 
 def _high_bits(engine: Arithmetic, split: _Split, shift: int) -> Shares:
@@ -384,8 +397,8 @@ def _high_bits(engine: Arithmetic, split: _Split, shift: int) -> Shares:
     opened = PRIME_FIELD.from_words(split.opened)
     total = _shift_right(opened[:, 0], opened[:, 1], shift)
     masks = [_shift_right(mask[:, 0], mask[:, 1], shift) for mask in split.masks.values()]
-    known = engine.source.with_known(PRIME_FIELD.zeros(split.count), masks)
-    return engine.wrap(PRIME_FIELD.subtract(total, known), 0)
+    mask_shares = engine.source.with_known(PRIME_FIELD.zeros(split.count), masks)
+    return engine.wrap(PRIME_FIELD.subtract(total, mask_shares), 0)
 
 
 def _shift_right(low: Words, high: Words, shift: int) -> Words:
@@ -415,19 +428,22 @@ def signs_of_parts(
 ) -> Steps[list[SignBits]]:
     """Apply :func:`signs_unbounded` to vectors that each have their own bound and dropped bits."""
     honest_max = max(x.bound for x, _ in parts)
-    invariant(honest_max.bit_length() <= COMPARABLE_BITS, "honest elements can be hidden")
-    sets = len(_all_sets(engine))
-    bits = MASK_BITS + sets.bit_length()
-    centred = [x + dropped_error_max(engine, dropped) // 2 for x, dropped in parts]
+    invariant(honest_max.bit_length() <= COMPARABLE_BITS, "a short mask hides honest elements")
+    set_count = len(_all_sets(engine))
+    bits = MASK_BITS + set_count.bit_length()
+    centred = [x + dropped_error_max(engine, dropped_bits) // 2 for x, dropped_bits in parts]
     split = yield from _split_short(engine, concatenate(centred), 2**bits, 0)
-    first, outside, circuits = 0, [], []
-    for x, dropped in parts:
-        part, offset = split.part(first, len(x)), 2**bits + dropped_error_max(engine, dropped) // 2
-        low, high = offset - honest_max, offset + sets * 2**MASK_BITS + honest_max
-        outside.append(_is_below(part.opened, low) | ~_is_below(part.opened, high))
-        circuits.append(_bit_is_zero(engine, part, dropped, bits))
+    first, out_of_range, circuits = 0, [], []
+    for x, dropped_bits in parts:
+        part, offset = (
+            split.part(first, len(x)),
+            2**bits + dropped_error_max(engine, dropped_bits) // 2,
+        )
+        low, high = offset - honest_max, offset + set_count * 2**MASK_BITS + honest_max
+        out_of_range.append(_is_below(part.opened, low) | ~_is_below(part.opened, high))
+        circuits.append(_bit_is_zero(engine, part, dropped_bits, bits))
         first += len(x)
-    return list(map(SignBits, (yield from together(*circuits)), outside))
+    return list(map(SignBits, (yield from together(*circuits)), out_of_range))
 
 
 def _bit_is_zero(engine: Arithmetic, split: _Split, dropped: int, position: int) -> Steps[Words]:
@@ -438,8 +454,8 @@ def _bit_is_zero(engine: Arithmetic, split: _Split, dropped: int, position: int)
 def _is_below(elements: Words, limit: int) -> npt.NDArray[np.bool_]:
     """Return which public elements are smaller than a number."""
     low, high = PRIME_FIELD.from_words(elements).T
-    above, below = np.uint64(limit >> 64), np.uint64(limit & (2**64 - 1))
-    return np.asarray((high < above) | ((high == above) & (low < below)))
+    limit_high, limit_low = np.uint64(limit >> 64), np.uint64(limit & (2**64 - 1))
+    return np.asarray((high < limit_high) | ((high == limit_high) & (low < limit_low)))
 
 
 def zero_bits(engine: Arithmetic, x: Shares) -> Steps[Words]:
@@ -452,11 +468,11 @@ def zero_bits(engine: Arithmetic, x: Shares) -> Steps[Words]:
 
 
 def all_ones(engine: Arithmetic, planes: Words) -> Steps[Words]:
-    """Return the conjunction of all planes: (plane, word, 3) gives (word, 3)."""
+    """Return the conjunction (word, 3) of all planes (plane, word, 3)."""
     while planes.shape[0] > 1:
         pairs = planes.shape[0] // 2
-        joined = yield from engine.both(planes[:pairs], planes[pairs : 2 * pairs])
-        planes = np.concatenate([joined, planes[2 * pairs :]])
+        products = yield from engine.both(planes[:pairs], planes[pairs : 2 * pairs])
+        planes = np.concatenate([products, planes[2 * pairs :]])
     first: Words = planes[0]
     return first
 
@@ -481,17 +497,17 @@ def generate_dabits(engine: Arithmetic, planes: int, count: int) -> Steps[DaBits
     """Generate random bits in both fields; only the multiplications need communication."""
     source = engine.source
     width = (count + 63) // 64
-    octal = np.zeros((planes, width, 3), np.uint64)
+    gf8_shares = np.zeros((planes, width, 3), np.uint64)
     signs = []
     for members in _all_sets(engine):
         if members not in source.sets:
             signs.append(PRIME_FIELD.zeros(planes * count))
             continue
-        raw = source.raw(members, planes * width * 3).reshape(planes, width, 3)
-        octal ^= source.known_elements(members, raw)
-        signs.append(source.known(PRIME_FIELD, members, _signs(raw[..., 0], count)))
+        random_words = source.raw(members, planes * width * 3).reshape(planes, width, 3)
+        gf8_shares ^= source.known_elements(members, random_words)
+        signs.append(source.known(PRIME_FIELD, members, _signs(random_words[..., 0], count)))
     (sign,) = yield from multiply_pairwise(engine, signs, 1)
-    return DaBits(octal, sign)
+    return DaBits(gf8_shares, sign)
 
 
 def _signs(planes: Words, count: int) -> Words:
@@ -516,18 +532,21 @@ def bits_to_numbers(engine: Arithmetic, planes: Words, count: int, twins: DaBits
 
 def _opened_signs(engine: Arithmetic, planes: Words, count: int, twins: DaBits) -> Steps[Words]:
     """Reveal the bits masked by the random bits: 1 where they are equal, -1 where they differ."""
-    invariant(planes.shape == twins.octal.shape, "one random bit hides one bit")
+    invariant(planes.shape == twins.octal.shape, "there is one daBit for each bit")
     flat = (planes ^ twins.octal).reshape(-1, 3)
     opened = yield from engine.reveal_octal(flat)
     return _signs(opened[:, 0].reshape(planes.shape[:2]), count)
 
 
 def is_negative(engine: Arithmetic, x: Shares, dropped: int = 0) -> Steps[Shares]:
-    """Return 1 where negative, else 0; values below :func:`dropped_error_max` may also give 1."""
-    bits, twins = yield from together(
+    """Return 1 where an element is negative, else 0.
+
+    Non-negative elements below :func:`dropped_bits_error_max` may also give 1.
+    """
+    bits, dabits = yield from together(
         negative_bits(engine, x, dropped), generate_dabits(engine, 1, len(x))
     )
-    return (yield from bits_to_numbers(engine, bits[np.newaxis], len(x), twins))
+    return (yield from bits_to_numbers(engine, bits[np.newaxis], len(x), dabits))
 
 
 def where_negative(engine: Arithmetic, x: Shares, values: Shares) -> Steps[Shares]:
@@ -536,16 +555,16 @@ def where_negative(engine: Arithmetic, x: Shares, values: Shares) -> Steps[Share
     The random bit that masks the comparison's result is multiplied with ``values`` while the
     comparison is still running.
     """
-    bits, (twins, signed) = yield from together(
+    bits, (dabits, signed) = yield from together(
         negative_bits(engine, x), signed_values(engine, values)
     )
-    return (yield from select_by_bits(engine, bits, values, twins, signed))
+    return (yield from select_by_bits(engine, bits, values, dabits, signed))
 
 
 def select_by_bits(
     engine: Arithmetic, bits: Words, values: Shares, twins: DaBits, signed: Words
 ) -> Steps[Shares]:
-    """Return ``values`` where a bit is one, given their products with the hiding signs."""
+    """Return ``values`` where a bit is one, else 0, given the values times the daBits' signs."""
     sign = yield from _opened_signs(engine, bits[np.newaxis], len(values), twins)
     rest = PRIME_FIELD.subtract(values.data, PRIME_FIELD.multiply(sign, signed))
     half = PRIME_FIELD.vector([_HALF])
@@ -553,32 +572,32 @@ def select_by_bits(
 
 
 def signed_values(engine: Arithmetic, values: Shares) -> Steps[tuple[DaBits, Words]]:
-    """Return random bits and the products of their signs with ``values``."""
-    twins = yield from generate_dabits(engine, 1, len(values))
-    signed = yield from engine.product(PRIME_FIELD, twins.sign, values.data, 1)
-    return twins, signed
+    """Generate daBits, and return them with the products of their signs and ``values``."""
+    dabits = yield from generate_dabits(engine, 1, len(values))
+    signed = yield from engine.product(PRIME_FIELD, dabits.sign, values.data, 1)
+    return dabits, signed
 
 
 def is_zero(engine: Arithmetic, x: Shares) -> Steps[Shares]:
     """Return 1 where an element is zero, else 0."""
-    bits, twins = yield from together(zero_bits(engine, x), generate_dabits(engine, 1, len(x)))
-    return (yield from bits_to_numbers(engine, bits[np.newaxis], len(x), twins))
+    bits, dabits = yield from together(zero_bits(engine, x), generate_dabits(engine, 1, len(x)))
+    return (yield from bits_to_numbers(engine, bits[np.newaxis], len(x), dabits))
 
 
 def decompose_planes(engine: Arithmetic, x: Shares, bits: int) -> Steps[Words]:
     """Return the low ``bits`` bits of non-negative elements, bit-sliced (plane, word, 3)."""
-    size, spare = max(magnitude_bits(x), bits), spare_bits(engine)
+    size, guard_bits = max(magnitude_bits(x), bits), spare_bits(engine)
     split = yield from _split(engine, x, 2**size)
-    terms = _planes(engine, split, spare + bits)
-    return (yield from _add_all(engine, terms, range(spare, spare + bits)))
+    terms = _planes(engine, split, guard_bits + bits)
+    return (yield from _add_all(engine, terms, range(guard_bits, guard_bits + bits)))
 
 
 def decompose(engine: Arithmetic, x: Shares, bits: int) -> Steps[list[Shares]]:
     """Return the low ``bits`` bits of non-negative elements as numbers, lowest first."""
-    planes, twins = yield from together(
+    planes, dabits = yield from together(
         decompose_planes(engine, x, bits), generate_dabits(engine, bits, len(x))
     )
-    flat = yield from bits_to_numbers(engine, planes, len(x), twins)
+    flat = yield from bits_to_numbers(engine, planes, len(x), dabits)
     return [flat[k * len(x) : (k + 1) * len(x)] for k in range(bits)]
 
 
@@ -589,16 +608,16 @@ def truncate(engine: Arithmetic, x: Shares, shift: int) -> Steps[Shares]:
     known to the set that knows the summand.
     """
     invariant(0 < shift <= COMPARABLE_BITS, "the number of dropped bits is in range")
-    size, spare = max(magnitude_bits(x), shift), spare_bits(engine)
+    size, guard_bits = max(magnitude_bits(x), shift), spare_bits(engine)
     split = yield from _split(engine, x, 2**size)
-    all_sets, low_bits = _all_sets(engine), shift + spare
+    all_sets, low_bits = _all_sets(engine), shift + guard_bits
     extra = (len(all_sets) - 1).bit_length()
-    positions = [*range(spare), *range(low_bits, low_bits + extra)]
-    sum_bits, twins = yield from together(
+    positions = [*range(guard_bits), *range(low_bits, low_bits + extra)]
+    sum_bits, dabits = yield from together(
         _add_all(engine, _planes(engine, split, low_bits, extra), positions),
-        generate_dabits(engine, spare + extra, len(x)),
+        generate_dabits(engine, guard_bits + extra, len(x)),
     )
-    numbers = yield from bits_to_numbers(engine, sum_bits, len(x), twins)
+    numbers = yield from bits_to_numbers(engine, sum_bits, len(x), dabits)
     low = PRIME_FIELD.zeros(len(x))
     low_mask = np.array([(2**low_bits - 1) & (2**64 - 1), (2**low_bits - 1) >> 64], np.uint64)
     for members, summand in split.summands.items():
@@ -606,7 +625,7 @@ def truncate(engine: Arithmetic, x: Shares, shift: int) -> Steps[Shares]:
     for k, position in enumerate(positions):
         part = numbers[k * len(x) : (k + 1) * len(x)]
         low = PRIME_FIELD.subtract(low, (part * 2**position).data)
-    shifted = PRIME_FIELD.subtract(((x + 2**size) * 2**spare).data, low)
+    shifted = PRIME_FIELD.subtract(((x + 2**size) * 2**guard_bits).data, low)
     inverse = PRIME_FIELD.vector([pow(2**low_bits, -1, PRIME)])
     quotient = engine.wrap(PRIME_FIELD.scale(inverse, shifted), 2 ** (size - shift + 1))
     result: Shares = quotient - 2 ** (size - shift)
@@ -615,21 +634,21 @@ def truncate(engine: Arithmetic, x: Shares, shift: int) -> Steps[Shares]:
 
 def random_bits(engine: Arithmetic, count: int) -> Steps[Shares]:
     """Return prime-field shares of secret random bits."""
-    twins = yield from generate_dabits(engine, 1, count)
+    dabits = yield from generate_dabits(engine, 1, count)
     ones = _repeat_constant(1, count)
     half = PRIME_FIELD.vector([_HALF])
-    return engine.wrap(PRIME_FIELD.scale(half, PRIME_FIELD.subtract(ones, twins.sign)), 1)
+    return engine.wrap(PRIME_FIELD.scale(half, PRIME_FIELD.subtract(ones, dabits.sign)), 1)
 
 
 def below_public(
     engine: Arithmetic, thresholds: Sequence[int], bits: int, count: int
 ) -> Steps[Shares]:
-    """Sample secret uniform numbers of ``bits`` bits and compare them with public limits.
+    """Sample ``count`` secret uniform numbers and compare each with all public thresholds.
 
     Returns
     -------
-    (draw, limit) flattened
-        1 where the secret draw is below the limit, else 0.
+    (sample, threshold) flattened
+        1 where the secret sample, which has ``bits`` bits, is below the threshold, else 0.
     """
     width = (len(thresholds) + 63) // 64
     limits = np.zeros((bits, width), np.uint64)
@@ -643,11 +662,11 @@ def below_public(
     inverted = samples ^ _ones(samples)
     propagate = inverted ^ public
     generate = inverted & public[..., :1]
-    below, twins = yield from together(
+    below, dabits = yield from together(
         top_carry(engine, generate, propagate), generate_dabits(engine, count, len(thresholds))
     )
     return (
-        yield from bits_to_numbers(engine, below.reshape(count, width, 3), len(thresholds), twins)
+        yield from bits_to_numbers(engine, below.reshape(count, width, 3), len(thresholds), dabits)
     )
 
 
@@ -656,8 +675,10 @@ def _spread_bits(engine: Arithmetic, count: int, width: int) -> Words:
     source = engine.source
     total = np.zeros((count, width, 3), np.uint64)
     for members in source.sets:
-        raw = source.raw(members, (count + 63) // 64)
-        bits = (raw[np.arange(count) // 64] >> (np.arange(count) % 64).astype(np.uint64)) & 1
+        random_words = source.raw(members, (count + 63) // 64)
+        bits = (
+            random_words[np.arange(count) // 64] >> (np.arange(count) % 64).astype(np.uint64)
+        ) & 1
         words = np.repeat((np.uint64(0) - bits.astype(np.uint64))[:, np.newaxis], width, axis=1)
         total ^= source.known_octal(members, words)
     return total

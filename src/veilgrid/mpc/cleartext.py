@@ -1,4 +1,8 @@
-"""The engine's interface on cleartext numbers: the test oracle of MPC programs [mpc 4.5]."""
+"""The MPC engine's interface on cleartext numbers, as a test oracle for programs [mpc 4.5].
+
+The methods are generators like those of :class:`~veilgrid.mpc.engine.Engine`, but never yield. All
+results are exact, so parameters that trade accuracy for speed are ignored.
+"""
 
 import hashlib
 from collections.abc import Iterable, Sequence
@@ -11,7 +15,7 @@ from veilgrid.mpc.shares import Shares, check_bound
 
 
 class Plain:
-    """Runs MPC programs without parties: each number is its own share and nothing is sent.
+    """An engine without parties: each number is its own share and nothing is sent.
 
     Parameters
     ----------
@@ -25,12 +29,12 @@ class Plain:
         self._seed, self._count = seed, 0
 
     def constant(self, values: Iterable[int]) -> Shares:
-        """Return public integers."""
+        """Return a vector of public integers."""
         numbers = [int(value) for value in values]
         return self._vector(numbers, max((abs(number) for number in numbers), default=0))
 
     def wrap(self, data: Words, bound: int) -> Shares:
-        """Return a vector whose magnitude is below ``bound``."""
+        """Wrap field elements whose magnitude is at most ``bound``."""
         return Shares(data, bound)
 
     def _vector(self, numbers: Sequence[int], bound: int) -> Shares:
@@ -44,7 +48,7 @@ class Plain:
         return (yield from self.inner(left, right, 1))
 
     def inner(self, a: Shares, b: Shares, columns: int | None = None) -> Steps[Shares]:
-        """Return the inner product of all, or of each row."""
+        """Return the inner product of the whole vectors, or of each row of ``columns`` elements."""
         yield from ()
         width = len(a) if columns is None else columns
         bound = check_bound(a.bound * b.bound * width, "product")
@@ -76,8 +80,8 @@ class Plain:
 
     def where_negative(self, x: Shares, values: Shares, masks: object = None) -> Steps[Shares]:  # noqa: ARG002
         """Return ``values`` where ``x`` is below zero, else 0."""
-        chosen = yield from self.is_negative(x)
-        return (yield from self.multiply(chosen, values))
+        is_negative = yield from self.is_negative(x)
+        return (yield from self.multiply(is_negative, values))
 
     def is_zero(self, x: Shares) -> Steps[Shares]:
         """Return 1 where an element is zero, else 0."""
@@ -131,13 +135,13 @@ class Plain:
     def random_bits(self, count: int) -> Steps[Shares]:
         """Return random bits."""
         yield from ()
-        return self._vector([draw & 1 for draw in self._draws(count)], 1)
+        return self._vector([sample & 1 for sample in self._draws(count)], 1)
 
     def below_public(self, thresholds: Sequence[int], bits: int, count: int) -> Steps[Shares]:
-        """Sample numbers of ``bits`` bits and return, for each, which limits it is below."""
+        """Sample numbers of ``bits`` bits and return, for each, which thresholds it is below."""
         yield from ()
-        draws = [draw >> (128 - bits) for draw in self._draws(count)]
-        return self._vector([int(draw < limit) for draw in draws for limit in thresholds], 1)
+        samples = [sample >> (128 - bits) for sample in self._draws(count)]
+        return self._vector([int(sample < limit) for sample in samples for limit in thresholds], 1)
 
     def _draws(self, count: int) -> list[int]:
         first, self._count = self._count, self._count + count
@@ -168,5 +172,5 @@ class Plain:
             next(steps)
         except StopIteration as stop:
             return stop.value
-        invariant(False, "a plain computation says nothing")
+        invariant(False, "a cleartext computation sends no messages")
         return None

@@ -26,7 +26,7 @@ Indices = npt.NDArray[np.int64]
 
 SHUFFLED_MIN: Final = 64
 _PARTITION_COST: Final = 36_000
-"""Number of comparisons times key sets that costs about as much as one more partition step."""
+"""The cost of one more partition step, in comparisons times the number of PRSS keys."""
 
 
 def less(mpc: Mpc, a: Shares, b: Shares) -> Steps[Shares]:
@@ -40,7 +40,7 @@ def equal(mpc: Mpc, a: Shares, b: Shares) -> Steps[Shares]:
 
 
 def select(mpc: Mpc, chosen: Shares, if_one: Shares, if_zero: Shares) -> Steps[Shares]:
-    """Return ``if_one`` where ``chosen`` is 1 and ``if_zero`` where it is 0."""
+    """Return ``if_one`` where ``condition`` is 1 and ``if_zero`` where it is 0."""
     difference = yield from mpc.multiply(chosen, if_one - if_zero)
     return (if_zero + difference).claim(max(if_one.bound, if_zero.bound))
 
@@ -49,17 +49,20 @@ def clip(mpc: Mpc, x: Shares, lower: Shares, upper: Shares) -> Steps[Shares]:
     """Clip ``x`` to the range from ``lower`` to ``upper``; ``lower`` must not exceed ``upper``."""
     count = len(x)
     low, high = lower + [0] * count, upper + [0] * count
-    moves = yield from mpc.where_negative(
+    corrections = yield from mpc.where_negative(
         concatenate([x - low, high - x]), concatenate([low - x, high - x])
     )
     bound = max(x.bound, lower.bound, upper.bound)
-    return (x + moves[:count] + moves[count:]).claim(bound)
+    return (x + corrections[:count] + corrections[count:]).claim(bound)
 
 
 def minimum_maximum(
     mpc: Mpc, x: Shares, masks: Sequence[Masks] | Sequence[None] = ()
 ) -> Steps[tuple[Shares, Shares]]:
-    """Return the smallest and the largest element; ``masks`` are those for two groups."""
+    """Return the smallest and the largest element; see :func:`maxima` for ``masks``.
+
+    The masks must have been prepared for two groups.
+    """
     extremes = yield from maxima(mpc, concatenate([-x, x]), 2, masks)
     return -extremes[:1], extremes[1:]
 
@@ -69,7 +72,8 @@ def maxima(
 ) -> Steps[Shares]:
     """Return the maximum of each of several groups of equal length, using a tournament.
 
-    ``masks`` are those that ``mpc.prepare`` made for :func:`tournament`, if any.
+    ``masks``, if given, come from ``mpc.prepare_masks`` with the sizes of
+    :func:`tournament_stage_sizes`.
     """
     for mask in masks or [None] * len(tournament(len(x) // groups)):
         indices = np.arange(len(x)).reshape(groups, -1)
@@ -110,8 +114,8 @@ def merge_network(count: int) -> tuple[tuple[Indices, Indices], ...]:
 
 def sort(mpc: Mpc, x: Shares) -> Steps[Shares]:
     """Sort in ascending order without revealing the permutation."""
-    has_room = (2 * (x.bound + 1) * len(x)).bit_length() <= COMPARABLE_BITS
-    if isinstance(mpc, Engine) and has_room and len(x) >= SHUFFLED_MIN:
+    has_bits_for_index = (2 * (x.bound + 1) * len(x)).bit_length() <= COMPARABLE_BITS
+    if isinstance(mpc, Engine) and has_bits_for_index and len(x) >= SHUFFLED_MIN:
         return (yield from sample_sort(mpc, x))
     return (yield from merge_sort(mpc, x))
 
@@ -173,24 +177,26 @@ def by_rank(
     """
     count = len(x)
     total = count if weights is None else sum(weights)
-    invariant(all(1 <= rank <= total for rank in ranks), "a rank exists")
+    invariant(
+        all(1 <= rank <= total for rank in ranks), "every rank is between 1 and the total count"
+    )
     planes = yield from mpc.decompose(x, bits)
     active = mpc.constant([1] * (count * len(ranks)))
     remaining_ranks = mpc.constant(ranks)
-    answer = mpc.constant([0] * len(ranks))
+    selected = mpc.constant([0] * len(ranks))
     for position in range(bits - 1, -1, -1):
         bit = planes[position].tile(len(ranks))
         ones = yield from mpc.multiply(active, bit)
         zeros = (active - ones).claim(1)
         counted = zeros if weights is None else zeros * (weights * len(ranks))
         below = counted.sum(count).claim(total)
-        # The answer's bit is one if fewer elements than the rank have a zero here.
+        # The result's bit is one if fewer elements than the rank have a zero here.
         result_bit = yield from mpc.is_negative(below - remaining_ranks)
-        spread = result_bit.repeat(count)
-        both = yield from mpc.multiply(
-            concatenate([spread, result_bit]), concatenate([ones - zeros, below])
+        repeated_bit = result_bit.repeat(count)
+        products = yield from mpc.multiply(
+            concatenate([repeated_bit, result_bit]), concatenate([ones - zeros, below])
         )
-        active = (zeros + both[: len(spread)]).claim(1)
-        remaining_ranks = (remaining_ranks - both[len(spread) :]).claim(total)
-        answer = answer + result_bit * 2**position
-    return answer.claim(2**bits - 1)
+        active = (zeros + products[: len(repeated_bit)]).claim(1)
+        remaining_ranks = (remaining_ranks - products[len(repeated_bit) :]).claim(total)
+        selected = selected + result_bit * 2**position
+    return selected.claim(2**bits - 1)

@@ -4,6 +4,9 @@ The mask of a comparison does not depend on its operands. If many comparisons fo
 in a sorting network, the bits of all masks and the products within each group of three adjacent
 bits are computed in one batch beforehand. It remains to compare the opened, public number with the
 mask, for which each group of three bits needs only public factors.
+
+A mask is a sum with one summand for each set of parties that holds a common key. Numbers are
+shifted left by a few *guard bits*, which absorb its wrap-arounds (:mod:`veilgrid.mpc.boolean`).
 """
 
 from collections.abc import Sequence
@@ -29,7 +32,7 @@ _GROUP: Final = 3
 
 @dataclass(frozen=True, slots=True)
 class Masks:
-    """Precomputed comparison masks, in whole words of 64.
+    """Precomputed comparison masks, bit-sliced so that each word holds 64 of them.
 
     Attributes
     ----------
@@ -38,7 +41,7 @@ class Masks:
     total : (64 word, 2)
         Shares of the masks in the prime field.
     top : (word, 3)
-        The mask bit above the number and its spare bits.
+        The mask bit above the number and its guard bits.
     products : (7, group, word, 3)
         Bits 0, 1, 2 of each group, then their products 01, 02, 12, 012.
     """
@@ -62,13 +65,15 @@ class Masks:
 def prepare(engine: Arithmetic, sizes: Sequence[int], bits: int) -> Steps[list[Masks]]:
     """Precompute masks for batches of ``sizes`` comparisons of numbers of up to ``bits`` bits."""
     words = [(size + 63) // 64 for size in sizes]
-    width, top = sum(words), bits + boolean.spare_bits(engine)
-    total, terms = draw(engine, width, top + 1)
+    width, top_position = sum(words), bits + boolean.spare_bits(engine)
+    field_shares, terms = draw(engine, width, top_position + 1)
     u, v = yield from boolean.carry_save_add(engine, terms)
     planes = yield from _ripple_add(engine, u, v)
-    low = np.zeros((-(-top // _GROUP) * _GROUP, width, 3), np.uint64)
-    low[:top] = planes[:top]
-    masks = Masks(bits, total, planes[top], (yield from group_products(engine, low)))
+    low = np.zeros((-(-top_position // _GROUP) * _GROUP, width, 3), np.uint64)
+    low[:top_position] = planes[:top_position]
+    masks = Masks(
+        bits, field_shares, planes[top_position], (yield from group_products(engine, low))
+    )
     starts = np.cumsum([0, *words])
     return [masks.part(int(start), count) for start, count in zip(starts, words, strict=False)]
 
@@ -82,20 +87,22 @@ def group_products(engine: Arithmetic, planes: Words) -> Steps[Words]:
 
 
 def draw(engine: Arithmetic, width: int, planes: int, first: int = 0) -> tuple[Words, list[Words]]:
-    """Sample each set's summand of every mask; share it and its bits from ``first`` upwards."""
+    """Sample masks; return their shares, and shares of each summand's bits from ``first`` on."""
     source, count = engine.source, 64 * width
-    total = PRIME_FIELD.zeros(count)
+    field_shares = PRIME_FIELD.zeros(count)
     zeros = np.zeros((planes, width), np.uint64)
     terms = []
     for members in key_sets(engine.n, engine.degree):
         bits = zeros
         if members in source.sets:
-            raw = source.raw(members, 2 * count).reshape(count, 2).copy()
-            raw[:, 1] &= boolean.UNIFORM_HIGH_WORD
-            total = PRIME_FIELD.add(total, source.known(PRIME_FIELD, members, raw))
-            bits = binary.slice_bits(raw, first, planes)
+            summand = source.raw(members, 2 * count).reshape(count, 2).copy()
+            summand[:, 1] &= boolean.UNIFORM_HIGH_WORD
+            field_shares = PRIME_FIELD.add(
+                field_shares, source.known(PRIME_FIELD, members, summand)
+            )
+            bits = binary.slice_bits(summand, first, planes)
         terms.append(source.known_octal(members, bits))
-    return total, terms
+    return field_shares, terms
 
 
 def _ripple_add(engine: Arithmetic, u: Words, v: Words) -> Steps[Words]:
@@ -103,21 +110,21 @@ def _ripple_add(engine: Arithmetic, u: Words, v: Words) -> Steps[Words]:
     carry = np.zeros_like(u[0])
     sum_bits = [u[0] ^ v[0]]
     for position in range(u.shape[0] - 1):
-        joined = yield from engine.both(u[position] ^ carry, v[position] ^ carry)
-        carry = joined ^ carry
+        product = yield from engine.both(u[position] ^ carry, v[position] ^ carry)
+        carry = product ^ carry
         sum_bits.append(u[position + 1] ^ v[position + 1] ^ carry)
     return np.stack(sum_bits)
 
 
 def negative_bits(engine: Arithmetic, x: Shares, masks: Masks) -> Steps[Words]:
     """Return bit-sliced shares (word, 3) of whether each element is below zero."""
-    count, spare = len(x), boolean.spare_bits(engine)
+    count, guard_bits = len(x), boolean.spare_bits(engine)
     invariant(
         boolean.magnitude_bits(x) <= masks.bits, "the masks were made for numbers of this size"
     )
-    bits = masks.bits + spare
-    # The number of wrap-arounds of number plus mask is added to the spare low bits.
-    shifted = ((x + 2**masks.bits) * 2**spare).data
+    bits = masks.bits + guard_bits
+    # The number of wrap-arounds of number plus mask is added to the guard bits.
+    shifted = ((x + 2**masks.bits) * 2**guard_bits).data
     opened = yield from engine.reveal(PRIME_FIELD.add(shifted, masks.total[:count]))
     groups = masks.products.shape[1]
     public = np.zeros((_GROUP * groups, masks.top.shape[0]), np.uint64)
@@ -128,9 +135,9 @@ def negative_bits(engine: Arithmetic, x: Shares, masks: Masks) -> Steps[Words]:
     borrow = yield from boolean.top_carry(engine, generate, propagate)
     # The number's bit is the sum of the revealed bit, the mask's bit and the borrow. It is one for
     # non-negative numbers.
-    known = np.zeros_like(masks.top)
-    known[:, 0] = ~planes[bits]
-    return masks.top ^ borrow ^ known
+    public_bit = np.zeros_like(masks.top)
+    public_bit[:, 0] = ~planes[bits]
+    return masks.top ^ borrow ^ public_bit
 
 
 def compare_groups(products: Words, inverted: Words) -> tuple[Words, Words]:
@@ -150,5 +157,5 @@ def compare_groups(products: Words, inverted: Words) -> tuple[Words, Words]:
 def where_negative(engine: Arithmetic, x: Shares, values: Shares, masks: Masks) -> Steps[Shares]:
     """Return ``values`` where ``x`` is below zero, else 0."""
     comparison = negative_bits(engine, x, masks)
-    bits, (twins, signed) = yield from together(comparison, boolean.signed_values(engine, values))
-    return (yield from boolean.select_by_bits(engine, bits, values, twins, signed))
+    bits, (dabits, signed) = yield from together(comparison, boolean.signed_values(engine, values))
+    return (yield from boolean.select_by_bits(engine, bits, values, dabits, signed))

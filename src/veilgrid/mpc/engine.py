@@ -2,6 +2,11 @@
 
 Programs are plain generators: ``product = yield from mpc.multiply(a, b)``. They run unchanged with
 :class:`Engine` on shares and with :class:`~veilgrid.mpc.cleartext.Plain` on numbers.
+
+Multiplications and AND gates are optimistic: they stay *pending* until one batch check verifies
+them, which happens before any result is opened. Long vectors are opened through *kings*, as in
+Damgard and Nielsen's protocol: each party reconstructs one slice and broadcasts it. Comparisons may
+ignore the lowest ``dropped_bits``, which saves gates but makes them inexact near zero.
 """
 
 import hashlib
@@ -26,13 +31,13 @@ KING_WORDS: Final = 1 << 13
 """Minimum words of a vector that is opened through kings: fewer bytes, but one more round."""
 
 PENDING_MAX: Final = {"products": 1 << 22, "gates": 1 << 23}
-"""Unverified multiplications of one kind at which a check is forced; 10 MB of gates."""
+"""The number of unverified multiplications of one kind that forces a check (10 MB of gates)."""
 
 _CHUNK: Final = 1 << 13
 
 PUBLIC_MISMATCH: Final = (
     "the parties compute with different public numbers: all have to run the same version of "
-    "veilgrid, with the same register"
+    "veilgrid, with the same public parameters"
 )
 """Abort reason if public parameters differ; nothing that depends on a share was sent by then."""
 
@@ -52,7 +57,8 @@ class Engine:
     Parameters
     ----------
     source
-        The party's keys, which also determine its number and the degree of the sharing.
+        The source of shared randomness (the party's keys), which also determines its number and the
+        degree of the sharing.
     digest
         Returns the digest of all broadcasts so far, which is compared before any result is opened.
     """
@@ -84,7 +90,7 @@ class Engine:
         return Shares(encode(numbers), bound)
 
     def wrap(self, data: Words, bound: int) -> Shares:
-        """Wrap this party's raw shares; the caller guarantees a magnitude below ``bound``."""
+        """Wrap this party's raw shares; the caller guarantees a magnitude of at most ``bound``."""
         return Shares(data, bound)
 
     def uniform(self, count: int) -> Words:
@@ -105,7 +111,7 @@ class Engine:
 
         Each row costs the communication of one multiplication, whatever the number of columns.
         """
-        invariant(len(a) == len(b) > 0, "vectors of one length are multiplied")
+        invariant(len(a) == len(b) > 0, "the factors have the same, non-zero length")
         width = len(a) if columns is None else columns
         bound = check_bound(a.bound * b.bound * width, "product")
         data = yield from self.product(PRIME_FIELD, a.data, b.data, width)
@@ -145,9 +151,9 @@ class Engine:
         source = self.source
 
         def transposed(weights: Words) -> Words:
-            back = np.empty_like(weights)
-            back[sources] = weights
-            return source.known(PRIME_FIELD, members, back)
+            unpermuted = np.empty_like(weights)
+            unpermuted[sources] = weights
+            return source.known(PRIME_FIELD, members, unpermuted)
 
         local = source.known(PRIME_FIELD, members, data[sources])
         result = yield from self.reduce_degree(PRIME_FIELD, local)
@@ -270,14 +276,14 @@ class Engine:
     # -- comparison, truncation and bits -----------------------------------------------------------
 
     def is_negative(self, x: Shares, dropped: int = 0) -> Steps[Shares]:
-        """Return 1 for negative elements; with ``dropped`` bits, maybe also just above zero."""
+        """Return 1 for negative elements; with ``dropped_bits``, possibly also just above zero."""
         if batch := self._take_preprocessing(len(x)):
             bits = yield from preprocessing.negative_bits(self, x, batch)
             return (yield from boolean.bits_to_numbers(self, bits[np.newaxis], len(x), batch.twins))
         return (yield from boolean.is_negative(self, x, dropped))
 
     def preprocess(self, count: int, times: int) -> Steps[None]:
-        """Preprocess ``count * times`` comparisons unless at least ``count`` are left.
+        """Preprocess ``batch_count`` batches of ``count`` comparisons, unless one batch is left.
 
         The next small batches of comparisons consume them. This must not run concurrently with
         other operations.
@@ -306,9 +312,10 @@ class Engine:
     def prepare(
         self, sizes: Sequence[int], like: Shares, *, is_beside: bool = False
     ) -> "Steps[list[comparison_masks.Masks] | list[None]]":
-        """Precompute masks for sequential batches of comparisons of numbers like ``like``.
+        """Precompute masks for sequential comparisons of numbers with the bound of ``template``.
 
-        If this runs concurrently with other work (``is_beside``), it pays off even for few batches.
+        ``sizes`` has the number of comparisons of each batch. If this runs concurrently with other
+        work (``is_concurrent``), it pays off even for few batches.
         """
         if (not is_beside and len(sizes) < comparison_masks.STAGES_MIN) or not sizes:
             return [None] * len(sizes)
@@ -323,14 +330,16 @@ class Engine:
         return (yield from boolean.truncate(self, x, shift))
 
     def truncate_bounded(self, x: Shares, shift: int) -> Steps[Shares]:
-        """Truncate using preprocessing if there is any, which hides only bounded numbers."""
-        sets = len(key_sets(self.n, self.degree))
-        if sets * len(x) > min(len(self.stock), preprocessing.BATCH_MAX):
+        """Truncate exactly, with preprocessing if available; ``x`` must be within its bound."""
+        set_count = len(key_sets(self.n, self.degree))
+        if set_count * len(x) > min(len(self.stock), preprocessing.BATCH_MAX):
             return (yield from self.truncate(x, shift))
-        upper = (yield from self.truncate_nearly(x, shift)) + sets // 2
-        rests = [x - (upper - step) * 2**shift for step in range(sets)]
-        is_too_high = yield from self.is_negative(concatenate(rests).claim(sets << shift))
-        corrections = [is_too_high[step * len(x) : (step + 1) * len(x)] for step in range(sets)]
+        upper = (yield from self.truncate_nearly(x, shift)) + set_count // 2
+        remainders = [x - (upper - step) * 2**shift for step in range(set_count)]
+        is_too_high = yield from self.is_negative(concatenate(remainders).claim(set_count << shift))
+        corrections = [
+            is_too_high[step * len(x) : (step + 1) * len(x)] for step in range(set_count)
+        ]
         return (upper - sum(corrections)).claim((x.bound >> shift) + 1)
 
     def truncate_nearly(self, x: Shares, shift: int) -> Steps[Shares]:
@@ -338,7 +347,7 @@ class Engine:
         return (yield from boolean.truncate_nearly(self, x, shift))
 
     def open_negative(self, x: Shares, dropped: int = 0) -> Steps[list[int]]:
-        """Reveal which elements are negative; ``dropped`` bits make this inexact near zero."""
+        """Reveal which elements are negative; ``dropped_bits`` make this inexact near zero."""
         return (yield from self.open_signs((yield from self.signs(x, dropped))))[0]
 
     def signs(self, x: Shares, dropped: int = 0) -> Steps[boolean.SignBits]:
@@ -361,7 +370,7 @@ class Engine:
 
     def is_any_negative(self, *parts: tuple[Shares, int]) -> Steps[bool]:
         """Reveal whether any element is negative; each part is a vector and its dropped bits."""
-        used = [(x, dropped) for x, dropped in parts if len(x)]
+        used = [(x, dropped_bits) for x, dropped_bits in parts if len(x)]
         bits = yield from together(*(boolean.negative_bits(self, *part) for part in used))
         no_flags = [np.zeros(len(x), bool) for x, _ in used]
         vectors = [boolean.SignBits.public([]), *map(boolean.SignBits, bits, no_flags)]
@@ -376,10 +385,10 @@ class Engine:
         return (yield from boolean.random_bits(self, count))
 
     def below_public(self, thresholds: Sequence[int], bits: int, count: int) -> Steps[Shares]:
-        """Sample secret uniform numbers and return, for each, which limits it is below."""
+        """Sample secret uniform numbers and return, for each, which thresholds it is below."""
         return (yield from boolean.below_public(self, thresholds, bits, count))
 
-    # -- public numbers -------------------------------------------------------------------------
+    # -- public values --------------------------------------------------------------------------
 
     def same(self, public: bytes) -> Steps[None]:
         """Check that all parties hold the same public values before using them [mpc 3.2]."""
@@ -419,7 +428,10 @@ class Engine:
         return PRIME_FIELD.numbers(opened)[0]
 
     def check(self, *last: Steps[None]) -> Steps[bool]:
-        """Verify all pending multiplications [mpc 6], running ``last`` in the final round."""
+        """Verify all pending multiplications, and return whether there were any [mpc 6].
+
+        The coroutines in ``final_round`` run in the last round of the check, if there is one.
+        """
         products = [claim for claim in self.products if len(claim[2])]
         gates = [claim for claim in self.gates if len(claim[2])]
         self.products, self.gates = [], []

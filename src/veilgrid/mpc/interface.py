@@ -29,7 +29,7 @@ class CheckFailed(Exception):
 
 
 def canonical(field: Field, vector: Words) -> Words:
-    """Return a vector as the flat words that are sent: one encoding for each element."""
+    """Return a vector as a flat array of words in the unique encoding that is sent."""
     return field.flat(field.from_words(field.flat(vector)))
 
 
@@ -51,7 +51,11 @@ def read_elements(field: Field, parts: Sequence[Words]) -> Words:
 
 
 class ShareSource(Protocol):
-    """Shared randomness, and the sharing of values that are public or known to a set of parties."""
+    """Shared randomness, and the sharing of values that a set of parties knows.
+
+    :class:`~veilgrid.mpc.prss.Keyring` implements it and documents the methods. ``sets`` lists the
+    sets of parties whose common key this party holds.
+    """
 
     me: int
     n: int
@@ -78,7 +82,7 @@ class Arithmetic(Protocol):
     Attributes
     ----------
     source
-        The party's keys.
+        The source of shared randomness, which holds the party's keys.
     n, degree
         The number of parties and the degree of the sharing.
     """
@@ -108,6 +112,6 @@ def multiply_pairwise(engine: Arithmetic, factors: list[Words], count: int) -> S
     while len(factors) > count:
         pairs = len(factors) // 2
         left, right = np.concatenate(factors[:pairs]), np.concatenate(factors[pairs : 2 * pairs])
-        joined = yield from engine.product(PRIME_FIELD, left, right, 1)
-        factors = [*np.split(joined, pairs), *factors[2 * pairs :]]
+        products = yield from engine.product(PRIME_FIELD, left, right, 1)
+        factors = [*np.split(products, pairs), *factors[2 * pairs :]]
     return factors

@@ -17,9 +17,9 @@ class Said(msgspec.Struct, frozen=True, tag=True):
     Attributes
     ----------
     shared
-        Little-endian words that every party receives.
+        The broadcast payload, as little-endian 64-bit words.
     private
-        Words for this receiver alone.
+        The payload for this receiver alone.
     signature
         The sender's signature on session, round, sender and :func:`fingerprint`.
     private_signature
@@ -47,7 +47,7 @@ class Receipt(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Alarm(msgspec.Struct, frozen=True, tag=True):
-    """The sender has aborted the computation [mpc 8].
+    """A notice that the sender has aborted the computation [mpc 8].
 
     This is the only message that a party sends after it aborts. It carries no field element.
 
@@ -66,9 +66,10 @@ class Alarm(msgspec.Struct, frozen=True, tag=True):
 
 
 class AskAgain(msgspec.Struct, frozen=True, tag="Ask"):
-    """Request to retransmit the message of ``sender`` in a round, which ``asker`` lacks.
+    """Request to retransmit the message of ``sender`` in a round, which ``requester`` lacks.
 
-    Private words are returned encrypted for the public key ``box``, which the asker signs.
+    A private payload is returned encrypted under the public ``encryption_key``, which the requester
+    signs.
     """
 
     session: bytes
@@ -80,7 +81,7 @@ class AskAgain(msgspec.Struct, frozen=True, tag="Ask"):
 
 
 class Sealed(msgspec.Struct, frozen=True, tag=True):
-    """Private words of ``sender`` with their signature, encrypted for ``asker``."""
+    """The private payload of ``sender`` with its signature, encrypted for ``requester``."""
 
     session: bytes
     round: int
@@ -103,12 +104,15 @@ class Submission(msgspec.Struct, frozen=True, tag=True):
 
     Attributes
     ----------
+    form
+        A label that identifies the input's kind and length, such as ``bits 40``.
     correction
-        Field elements that give the input when added to the expansion of all seeds.
+        Field elements that give the input when added to the expansion of all seeds. There is one
+        seed for each set of ``n - degree`` parties.
     commitments
         Digest of each set's seed, in the order of the sets.
     boxes
-        For each party, the seeds of its sets, encrypted.
+        For each party, the encrypted seeds of its sets, or a MAC if the client has registered keys.
     """
 
     session: bytes
@@ -164,7 +168,7 @@ Outcome = Finished | Aborted
 
 
 def fingerprint(message: Said) -> bytes:
-    """Return the transcript hash of a broadcast, followed by the digest of its words."""
+    """Return the transcript hash of a broadcast, followed by the digest of its payload."""
     return message.transcript + hashlib.sha256(message.shared).digest()
 
 
@@ -176,7 +180,7 @@ def statement(session: bytes, round_number: int, sender: int, broadcast: bytes) 
 def private_statement(
     session: bytes, round_number: int, sender: int, receiver: int, private: bytes
 ) -> bytes:
-    """Return the text that a sender signs for its private words to one receiver."""
+    """Return the text that a sender signs for its private payload to one receiver."""
     head = b"private %d:%s|%d|%d|%d|" % (len(session), session, round_number, sender, receiver)
     return head + hashlib.sha256(private).digest()
 

@@ -3,6 +3,9 @@
 Operands x, y and results z are claimed to satisfy x y = z. A random linear combination turns all
 claims into one claim about an inner product, which is folded recursively until its vectors are
 short. These are blinded with random vectors, opened and multiplied in the clear.
+
+A *fold* cuts both vectors into ``width`` blocks, interpolates a polynomial through the blocks of
+each, and replaces the vectors by the values of these polynomials at a random point.
 """
 
 from collections.abc import Callable
@@ -27,11 +30,9 @@ ProductClaim = tuple[Words | Callable[[Words], Words], Words, Words]
 _Folded = tuple[Field, Claim]
 
 _BYTE_FOLD_MIN: Final = (1 << 13) + 1
+"""From this number of 64-gate words on, the blocks of the second fold are the bytes of a word."""
 _PIECE: Final = 1 << 10
-"""Number of gate words from which the second fold is by bytes, because one fold would not do.
-
-It is also the number of words that are processed at a time, which fit in the processor's cache.
-"""
+"""Number of words that are processed at a time, so that they fit in the processor's cache."""
 
 _OPEN_LENGTH_MAX: Final = {"prime": 128, "binary": 1024}
 """Vectors of at most this length are opened instead of folded further."""
@@ -48,9 +49,10 @@ _CHEAP_PRODUCTS: Final = {"prime": 1 << 18, "binary": 1 << 22}
 def verify_all(
     engine: Arithmetic, products: list[ProductClaim], gates: list[Claim], *last: Steps[None]
 ) -> Steps[None]:
-    """Verify prime-field products and AND gates concurrently; ``last`` runs in the final round.
+    """Verify prime-field products and AND gates concurrently.
 
-    Both lists are emptied to save memory, because the claims are not needed once they are combined.
+    The coroutines in ``final_round`` run in the last round of the check. Both lists are emptied to
+    save memory, because the claims are not needed once they are combined.
     """
     seed = yield from engine.coin()
     stream = Stream(seed.to_bytes(16, "little"), b"weights")
@@ -100,9 +102,9 @@ def _fold_gates(engine: Arithmetic, gates: list[Claim], stream: Stream) -> Steps
         x_table = gate_check.tables(weights, field.multiply(byte_coefficients, beta), basis)
         a = field.multiply(gate_check.joined(x, x_table), alpha)
         b = gate_check.joined(y, gate_check.tables(coefficients, byte_coefficients, basis))
-    steps = _fold_until_short(engine, field, a, b, c)
+    coroutine = _fold_until_short(engine, field, a, b, c)
     del x, y, alpha, a, b
-    return (yield from steps)
+    return (yield from coroutine)
 
 
 def _byte_fold_products(x: Words, y: Words, alpha: Words, x_table: Words, y_table: Words) -> Words:
@@ -136,8 +138,10 @@ def _combine_claims(field: Field, claims: list[ProductClaim], stream: Stream) ->
             left.append(a)
             right.append(field.combine(weight, b.reshape(len(c), *a.shape)))
             continue
-        spread = np.repeat(weight, a.shape[0] // c.shape[0], axis=0) if len(a) > len(c) else weight
-        left.append(field.multiply(spread, a))
+        repeated = (
+            np.repeat(weight, a.shape[0] // c.shape[0], axis=0) if len(a) > len(c) else weight
+        )
+        left.append(field.multiply(repeated, a))
         right.append(b)
     claims.clear()
     if len(left) == 1:
@@ -208,7 +212,7 @@ def _extrapolation_rows(field: Field, width: int) -> Words:
 def _fold(
     engine: Arithmetic, field: Field, a: Words, b: Words, c: Words, *, is_blinded: bool = False
 ) -> Steps[Claim]:
-    """Replace a claim about two vectors of blocks by one about a random point between them."""
+    """Replace a claim about two vectors of blocks by one about their values at a random point."""
     local = field.curve(a, b, _extrapolation_rows(field, len(a)))
     coefficients, c = yield from _evaluate_at_challenge(
         engine, field, local, c, is_blinded=is_blinded
@@ -229,11 +233,11 @@ def _evaluate_at_challenge(
     first, rest = values[: width - 1], values[width - 1 :]
     known = first[1:] if is_blinded else first
     last = field.subtract(c, field.inner(constants(field, (1,) * len(known)), known))
-    curve = np.concatenate([first, last, rest])
-    at = yield from _challenge(engine, field)
-    curve_coefficients = lagrange_consecutive(field, 2 * width - 1, at)
-    return lagrange_consecutive(field, width, at), field.combine(
-        curve_coefficients, curve[:, np.newaxis]
+    polynomial = np.concatenate([first, last, rest])
+    challenge = yield from _challenge(engine, field)
+    polynomial_coefficients = lagrange_consecutive(field, 2 * width - 1, challenge)
+    return lagrange_consecutive(field, width, challenge), field.combine(
+        polynomial_coefficients, polynomial[:, np.newaxis]
     )
 
 

@@ -25,12 +25,12 @@ def gaussian_steps(sigma: float) -> tuple[int, tuple[int, ...]]:
 
     Parameters
     ----------
-    sigma : 0.1..4000, steps
+    sigma : 0.1..4000, fixed-point units
         Parameter of the discrete Gaussian, nearly its standard deviation.
 
     Returns
     -------
-    lowest, limits
+    lowest, thresholds
         Probabilities times ``2**62``, rounded down; the tails beyond ``2**-62`` are cut.
 
     Raises
@@ -39,20 +39,22 @@ def gaussian_steps(sigma: float) -> tuple[int, tuple[int, ...]]:
         The parameter is out of range.
     """
     if not 0.1 <= sigma <= SIGMA_MAX:
-        problem = f"found {sigma}, expected 0.1..{SIGMA_MAX:g} steps"
+        problem = f"found {sigma}, expected 0.1..{SIGMA_MAX:g} fixed-point units"
         raise InputError([Finding("noise", problem, "choose another scale")])
     context = Context(prec=50)
     square = context.multiply(Decimal(2), context.power(Decimal(sigma), Decimal(2)))
-    reach = int(9.4 * sigma) + 2
-    masses = [context.exp(context.divide(Decimal(-k * k), square)) for k in range(reach + 1)]
+    cutoff = int(9.4 * sigma) + 2
+    masses = [context.exp(context.divide(Decimal(-k * k), square)) for k in range(cutoff + 1)]
     total = masses[0]
     for mass in masses[1:]:
         total = context.add(total, context.multiply(Decimal(2), mass))
-    limits, running = [], Decimal(0)
-    for value in range(-reach, reach):
-        running = context.add(running, masses[abs(value)])
-        limits.append(int(context.multiply(context.divide(running, total), Decimal(2**DRAW_BITS))))
-    return -reach, tuple(limits)
+    thresholds, cumulative = [], Decimal(0)
+    for value in range(-cutoff, cutoff):
+        cumulative = context.add(cumulative, masses[abs(value)])
+        thresholds.append(
+            int(context.multiply(context.divide(cumulative, total), Decimal(2**DRAW_BITS)))
+        )
+    return -cutoff, tuple(thresholds)
 
 
 def gaussian_slack(sigma: float) -> float:
@@ -61,11 +63,11 @@ def gaussian_slack(sigma: float) -> float:
 
 
 def discrete_gaussian(mpc: Mpc, count: int, sigma: float) -> Steps[Shares]:
-    """Return shares of independent draws from the discrete Gaussian around zero."""
-    lowest, limits = gaussian_steps(sigma)
-    below = yield from mpc.below_public(limits, DRAW_BITS, count)
-    passed = -below.sum(len(limits)) + len(limits)
-    return (passed + lowest).claim(-lowest)
+    """Return shares of independent samples from the discrete Gaussian around zero."""
+    lowest, thresholds = gaussian_steps(sigma)
+    below = yield from mpc.below_public(thresholds, DRAW_BITS, count)
+    exceeded_count = -below.sum(len(thresholds)) + len(thresholds)
+    return (exceeded_count + lowest).claim(-lowest)
 
 
 def coarsen(mpc: Mpc, x: Shares, factor: int, shift: int) -> Steps[Shares]:

@@ -21,7 +21,7 @@ from veilgrid.mpc.rounds import Steps, together
 from veilgrid.mpc.shares import Shares
 
 PARTIES_MAX: Final = 4
-"""With more parties, a mask has more summands than the spare low bits can absorb."""
+"""With more parties, the error from ignoring the low bits of a mask's summands is too large."""
 
 BATCH_MAX: Final = 4096
 """Largest batch that uses preprocessing; beyond it, the gates cost more than the saved rounds."""
@@ -44,7 +44,7 @@ _PLANES: Final = 2 + _PRODUCTS + _TERMS * sum(_GROUPS)
 
 @dataclass(frozen=True, slots=True)
 class PreprocessedBatch:
-    """One party's preprocessing for a batch of comparisons, in whole words of 64.
+    """One party's preprocessing for a batch of comparisons, bit-sliced in words of 64.
 
     Attributes
     ----------
@@ -54,6 +54,8 @@ class PreprocessedBatch:
         The bits of the masks, as in :class:`veilgrid.mpc.comparison_masks.Masks`.
     terms : (13, group, word, 3)
         For the upper levels, masks of wires and their products: see :func:`_wire_masks`.
+    twins
+        Random bits shared in both fields, which convert the results to the prime field.
     """
 
     masks: Words
@@ -69,8 +71,10 @@ class Stock:
 
     Attributes
     ----------
-    bits : (word, plane, 3); numbers : (word, 2, 64, 2)
-        Elements of GF(8); masks and signs of random bits in the prime field.
+    bits : (word, plane, 3)
+        Bit-sliced shares over GF(8).
+    numbers : (word, 2, 64, 2)
+        Prime-field shares of the masks, and of the signs of the random bits.
     used
         Number of words that have been consumed.
     """
@@ -91,8 +95,8 @@ class Stock:
         masks, signs = numbers.reshape(words, 2, 64, 2).transpose(1, 0, 2, 3).reshape(2, -1, 2)
         products = bits[2 : 2 + _PRODUCTS].reshape(7, -1, words, 3)
         terms = bits[2 + _PRODUCTS :].reshape(_TERMS, -1, words, 3)
-        twins = boolean.DaBits(bits[1:2], signs[:count])
-        return PreprocessedBatch(masks[:count], bits[0], products, terms, twins), replace(
+        dabits = boolean.DaBits(bits[1:2], signs[:count])
+        return PreprocessedBatch(masks[:count], bits[0], products, terms, dabits), replace(
             self, used=part.stop
         )
 
@@ -107,13 +111,13 @@ def preprocess(engine: Arithmetic, count: int) -> Steps[Stock]:
     """Run the offline phase for at least ``count`` comparisons."""
     words = -(-count // 64)
     masks, summands = comparison_masks.draw(engine, words, _MASK_BITS + 1, _FIRST_BIT)
-    (top, products), terms, twins = yield from together(
+    (top, products), terms, dabits = yield from together(
         _mask_bits(engine, summands),
         _wire_masks(engine, words),
         boolean.generate_dabits(engine, 1, 64 * words),
     )
-    planes = [array.reshape(-1, words, 3) for array in (top, twins.octal, products, terms)]
-    numbers = np.stack([array.reshape(words, 64, 2) for array in (masks, twins.sign)], axis=1)
+    planes = [array.reshape(-1, words, 3) for array in (top, dabits.octal, products, terms)]
+    numbers = np.stack([array.reshape(words, 64, 2) for array in (masks, dabits.sign)], axis=1)
     yield from engine.agree()
     return Stock(np.concatenate(planes).transpose(1, 0, 2), numbers)
 
@@ -128,11 +132,11 @@ def _mask_bits(engine: Arithmetic, summands: list[Words]) -> Steps[tuple[Words, 
     generate, propagate = [(yield from engine.both(a[0], b[0]))], [a[0] ^ b[0]]
     for left, right in zip(a[1:], b[1:], strict=True):
         carry = generate[-1]
-        joined = yield from engine.both(
+        products = yield from engine.both(
             np.array([left ^ carry, propagate[-1]]), np.array([right ^ carry, left ^ right])
         )
-        generate.append(joined[0] ^ carry)
-        propagate.append(joined[1])
+        generate.append(products[0] ^ carry)
+        propagate.append(products[1])
     block_carries = [generate[-1][0]]
     for block in range(1, len(a[0]) - 1):
         block_carries.append(
@@ -187,9 +191,9 @@ def upper_half(engine: Arithmetic, elements: Words, batch: PreprocessedBatch) ->
         generate, propagate = yield from _combine_groups(engine, generate, propagate, terms)
         first += count
     # The element's bit is the sum of the revealed bit, the mask's bit and the borrow.
-    known = np.zeros_like(generate[0])
-    known[:, 0] = planes[-1]
-    top: Words = batch.top ^ generate[0] ^ known
+    public_bit = np.zeros_like(generate[0])
+    public_bit[:, 0] = planes[-1]
+    top: Words = batch.top ^ generate[0] ^ public_bit
     return top
 
 

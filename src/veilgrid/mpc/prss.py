@@ -30,7 +30,7 @@ class Stream:
 
     Parameters
     ----------
-    key : octets
+    key : bytes
         A key of any length, which is hashed together with ``label``.
     first : even
         Number of words to skip.
@@ -39,7 +39,7 @@ class Stream:
     __slots__ = ("_ahead", "_encryptor")
 
     def __init__(self, key: bytes, label: bytes, first: int = 0) -> None:
-        invariant(first % 2 == 0, "a block of the cipher is two words")
+        invariant(first % 2 == 0, "the stream starts at an AES block of two words")
         seed = hashlib.sha256(b"veilgrid mpc stream 1" + label + b"|" + key).digest()[:16]
         mode = modes.CTR((first // 2).to_bytes(16, "big")) if first else _FROM_ZERO
         self._encryptor = Cipher(algorithms.AES(seed), mode).encryptor()
@@ -69,8 +69,9 @@ def client_words(seed: bytes, members: Members, count: int, purpose: bytes = b""
     """Expand a client's seed for one set into words.
 
     They equal the first words of a :class:`Stream` labelled with ``client``, the members and the
-    purpose, but nothing is buffered, because each of many clients is read once. Without a purpose
-    the words share the client's input; every other purpose gives independent words.
+    purpose, but nothing is buffered, because each of many clients is read once. ``purpose`` is a
+    domain separator: the empty one gives the words that secret-share the client's input, and every
+    other one gives independent words.
     """
     return words_of(client_octets(seed, members, count, purpose))
 
@@ -135,7 +136,7 @@ class Keyring:
         return field.scale(factor, vector)
 
     def with_known(self, shares: Words, known: Sequence[Words]) -> Words:
-        """Add prime-field shares of the vector of each of this party's sets, given as words."""
+        """Add to ``shares`` this party's shares of one known vector for each of its sets."""
         blocks = np.array([vector.reshape(-1, 2) for vector in (shares, *known)])
         return PRIME_FIELD.combine(_known_share_factors(self.n, self.degree, self.me), blocks)
 
@@ -155,11 +156,11 @@ class Keyring:
         return binary.octal_combine(factor, elements.reshape(1, -1)).reshape(elements.shape)
 
     def raw(self, members: Members, count: int) -> Words:
-        """Return the next ``count`` words of the key of ``members``."""
+        """Return the next ``count`` words of the stream that only ``members`` can compute."""
         return self._sets[members].words(count)
 
     def lasting_words(self, members: Members, count: int, purpose: bytes, first: int = 0) -> Words:
-        """Return words of the key of ``members`` that are the same in all its sessions."""
+        """Expand the key of ``members`` into words that are the same in all sessions."""
         return lasting_words(self._set_keys[members], members, count, purpose, first)
 
     def random(self, field: Field, count: int) -> Words:
@@ -200,6 +201,7 @@ def _known_share_factors(n: int, degree: int, me: int) -> Words:
 
 @cache
 def _signs(field: Field, me: int, pairs: tuple[Members, ...]) -> Words:
+    """Return 1 or -1 for each pair, with opposite signs at its two parties."""
     return field.vector(1 if me == pair[0] else field.minus(0, 1) for pair in pairs)
 
 

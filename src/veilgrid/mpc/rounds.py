@@ -17,7 +17,7 @@ class Round(msgspec.Struct, frozen=True):
     Attributes
     ----------
     shared
-        The flat array of words that is broadcast.
+        The flat array of 64-bit words that is broadcast.
     lengths
         The number of words expected from each party; None means as many as this party sends.
     private
@@ -58,7 +58,7 @@ def wrong_length_senders(
 
 
 class Incoming(msgspec.Struct, frozen=True):
-    """One party's message in a round, as words."""
+    """One party's message in a round, as arrays of 64-bit words."""
 
     shared: Words
     private: Words
@@ -85,7 +85,7 @@ def dissenting_parties(values: Sequence[Words], degree: int) -> tuple[int, ...] 
 
 
 def together(*steps: Steps[Any]) -> Steps[tuple[Any, ...]]:
-    """Run programs concurrently, merging the messages of each step into one round."""
+    """Run programs concurrently, merging their messages round by round."""
     results: list[Any] = [None] * len(steps)
     waiting: dict[int, Round] = {}
     for index in range(len(steps)):
@@ -141,15 +141,15 @@ def _merge(rounds: list[Round]) -> Round:
 def _split(rounds: list[Round], incoming: list[Incoming]) -> list[list[Incoming]]:
     parts: list[list[Incoming]] = [[] for _ in rounds]
     for party, message in enumerate(incoming):
-        at, private_at = 0, 0
+        offset, private_offset = 0, 0
         for part, outgoing in zip(parts, rounds, strict=True):
             size = outgoing.shared.size if outgoing.lengths is None else outgoing.lengths[party]
             part.append(
                 Incoming(
-                    message.shared[at : at + size],
-                    message.private[private_at : private_at + outgoing.private_length],
+                    message.shared[offset : offset + size],
+                    message.private[private_offset : private_offset + outgoing.private_length],
                 )
             )
-            at += size
-            private_at += outgoing.private_length
+            offset += size
+            private_offset += outgoing.private_length
     return parts

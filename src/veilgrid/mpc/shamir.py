@@ -90,12 +90,12 @@ def open_shares(field: Field, shares: Sequence[Words] | Words, degree: int) -> R
     """
     n = len(shares)
     blocks, rows = np.asarray(shares), parity(field, n, degree)
-    values, *rests = (field.combine(constants(field, row), blocks) for row in rows)
-    rests = [field.from_words(rest.reshape(-1)) for rest in rests]
-    if not any(map(np.count_nonzero, rests)):
+    values, *syndromes = (field.combine(constants(field, row), blocks) for row in rows)
+    syndromes = [field.from_words(syndrome.reshape(-1)) for syndrome in syndromes]
+    if not any(map(np.count_nonzero, syndromes)):
         return Reconstruction(values, (), True)
-    suspects = np.array(rests).reshape(len(rests), -1, field.words).any(axis=(0, 2))
-    return _correct(field, blocks, values, suspects, degree)
+    is_inconsistent = np.array(syndromes).reshape(len(syndromes), -1, field.words).any(axis=(0, 2))
+    return _correct(field, blocks, values, is_inconsistent, degree)
 
 
 def _correct(
@@ -105,8 +105,8 @@ def _correct(
     n = blocks.shape[0]
     if n < 3 * degree + 1:
         return Reconstruction(None, (), False)
-    chosen = np.flatnonzero(suspects)
-    columns = [field.numbers(block[chosen]) for block in blocks]
+    positions = np.flatnonzero(suspects)
+    columns = [field.numbers(block[positions]) for block in blocks]
     for size in range(1, (n - degree - 1) // 2 + 1):
         for corrupt in combinations(range(1, n + 1), size):
             honest = [i for i in range(1, n + 1) if i not in corrupt]
@@ -118,7 +118,7 @@ def _correct(
                 return Reconstruction(
                     field.combine(field.vector(factors), honest_shares), corrupt, False
                 )
-    invariant(values.shape[0] == blocks.shape[1], "one value a column")
+    invariant(values.shape[0] == blocks.shape[1], "there is one value for each column")
     return Reconstruction(None, (), False)
 
 

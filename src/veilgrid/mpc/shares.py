@@ -20,11 +20,8 @@ def check_bound(bound: int, operation: str) -> int:
         They could overflow; nothing has been computed yet.
     """
     if bound > BOUND_MAX:
-        where, problem = (
-            operation,
-            f"numbers of up to {bound.bit_length()} bits do not fit 126 bits",
-        )
-        raise InputError([Finding(where, problem, "truncate first, or use a coarser scale")])
+        problem = f"numbers of up to {bound.bit_length()} bits do not fit 126 bits"
+        raise InputError([Finding(operation, problem, "truncate first, or use a coarser scale")])
     return bound
 
 
@@ -67,7 +64,7 @@ class Shares:
     def __add__(self, other: "Shares | int | Sequence[int]") -> "Shares":
         right = self._broadcast(other)
         left = self.repeat(len(right)) if len(self) == 1 < len(right) else self
-        invariant(len(left) == len(right), "vectors of one length are added")
+        invariant(len(left) == len(right), "the summands have the same length")
         bound = check_bound(left.bound + right.bound, "sum")
         return Shares(PRIME_FIELD.add(left.data, right.data), bound)
 
@@ -76,7 +73,7 @@ class Shares:
     def __sub__(self, other: "Shares | int | Sequence[int]") -> "Shares":
         right = self._broadcast(other)
         left = self.repeat(len(right)) if len(self) == 1 < len(right) else self
-        invariant(len(left) == len(right), "vectors of one length are subtracted")
+        invariant(len(left) == len(right), "the operands have the same length")
         bound = check_bound(left.bound + right.bound, "difference")
         return Shares(PRIME_FIELD.subtract(left.data, right.data), bound)
 
@@ -93,7 +90,7 @@ class Shares:
             return Shares(PRIME_FIELD.scale(encode([factor]), self.data), bound)
         numbers = [int(value) for value in factor]
         left = self.repeat(len(numbers)) if len(self) == 1 < len(numbers) else self
-        invariant(len(left) == len(numbers), "one public factor an element")
+        invariant(len(left) == len(numbers), "there is one public factor for each element")
         bound = check_bound(self.bound * max((abs(v) for v in numbers), default=0), "multiple")
         return Shares(PRIME_FIELD.multiply(left.data, encode(numbers)), bound)
 
@@ -105,11 +102,11 @@ class Shares:
         return Shares(np.ascontiguousarray(self.data[index]), self.bound)
 
     def repeat(self, count: int) -> "Shares":
-        """Return each element ``count`` times in place."""
+        """Repeat each element ``count`` times, like ``numpy.repeat``."""
         return Shares(np.repeat(self.data, count, axis=0), self.bound)
 
     def tile(self, count: int) -> "Shares":
-        """Return the whole vector ``count`` times."""
+        """Repeat the whole vector ``count`` times, like ``numpy.tile``."""
         return Shares(np.tile(self.data, (count, 1)), self.bound)
 
     def sum(self, columns: int | None = None) -> "Shares":
@@ -139,10 +136,10 @@ class Shares:
 
 def concatenate(parts: Iterable[Shares]) -> Shares:
     """Concatenate several vectors."""
-    listed = list(parts)
-    invariant(len(listed) > 0, "at least one vector")
-    bound = max(part.bound for part in listed)
-    return Shares(np.concatenate([part.data for part in listed]), bound)
+    vectors = list(parts)
+    invariant(len(vectors) > 0, "there is at least one vector to concatenate")
+    bound = max(part.bound for part in vectors)
+    return Shares(np.concatenate([part.data for part in vectors]), bound)
 
 
 def place_at(target: Shares, index: Any, values: Shares) -> Shares:
@@ -166,9 +163,9 @@ def public_matrix(
         bound = check_bound(vector.bound * largest, "matrix product")
         shape = (*matrix.shape, 2)
         return Shares(apply_matrix(encoded.reshape(shape), vector.data), bound)
-    listed = [[int(value) for value in row] for row in matrix]
-    rows = max((sum(abs(value) for value in row) for row in listed), default=0)
-    bound = check_bound(vector.bound * rows, "matrix product")
-    flat = encode(value for row in listed for value in row)
-    shape = (len(listed), len(vector), 2)
+    entries = [[int(value) for value in row] for row in matrix]
+    row_sum_max = max((sum(abs(value) for value in row) for row in entries), default=0)
+    bound = check_bound(vector.bound * row_sum_max, "matrix product")
+    flat = encode(value for row in entries for value in row)
+    shape = (len(entries), len(vector), 2)
     return Shares(apply_matrix(flat.reshape(shape), vector.data), bound)

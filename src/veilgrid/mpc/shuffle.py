@@ -1,8 +1,8 @@
 """Oblivious shuffle of shared vectors by a secret uniform permutation [mpc 5.6].
 
-Each set of parties derives a permutation from its key, and all are applied in turn. A permutation
-is a matrix that the set knows, so applying it is a matrix-vector product that is verified like any
-other multiplication.
+Each set of ``n - degree`` parties derives a permutation from its common key, and all are applied in
+turn. A permutation is a matrix that the set knows, so applying it is a matrix-vector product that
+is verified like any other multiplication.
 """
 
 from collections.abc import Sequence

@@ -3,6 +3,9 @@
 The large field is GF(2)[x] / (x**63 + x + 1), and an element is one 64-bit word. An element
 ``b0 + b1 w + b2 w**2`` of GF(8), with ``w**3 = w + 1``, is stored as three bit planes: 64 elements
 take three words, in arrays of shape (word, 3).
+
+The functions on *blocks*, which are equally long pieces of a vector, serve the multiplication check
+(:mod:`veilgrid.mpc.multiplication_check`).
 """
 
 from typing import Any
@@ -26,9 +29,9 @@ _TILE = 512
 def reduced(low: Any, high: Any) -> Any:
     """Reduce a product of two elements, or a sum of products, using x**63 = x + 1."""
     upper = (high << _ONE) | (low >> _TOP)
-    folded = (low & _MASK) ^ upper ^ (upper << _ONE)
-    wrap = folded >> _TOP
-    return (folded & _MASK) ^ wrap ^ (wrap << _ONE)
+    partial = (low & _MASK) ^ upper ^ (upper << _ONE)
+    overflow = partial >> _TOP
+    return (partial & _MASK) ^ overflow ^ (overflow << _ONE)
 
 
 @compiled
@@ -70,17 +73,17 @@ def scale(factor: Words, a: Words) -> Words:
 
 @compiled
 def combine(factors: Words, blocks: Words) -> Words:
-    """Return the sum over blocks of factor times block: (block,), (block, element).
+    """Return a linear combination of blocks, given factors (block,) and blocks (block, element).
 
-    Blocks may be any words.
+    The blocks need not be reduced: the top bit of each word is ignored.
     """
     out = np.empty(blocks.shape[1], np.uint64)
     for i in range(blocks.shape[1]):
         low, high = np.uint64(0), np.uint64(0)
         for k in range(blocks.shape[0]):
-            wide = carryless(factors[k], blocks[k, i] & _MASK)
-            low ^= wide[0]
-            high ^= wide[1]
+            double_word = carryless(factors[k], blocks[k, i] & _MASK)
+            low ^= double_word[0]
+            high ^= double_word[1]
         out[i] = reduced(low, high)
     return out
 
@@ -94,67 +97,68 @@ def accumulate(out: Words, factor: Words, a: Words) -> None:
 
 @compiled
 def rows(a: Words, b: Words) -> Words:
-    """Return the inner product of each row: (row, column) twice gives (row,)."""
+    """Return the row-wise inner products (row,) of two arrays of shape (row, column)."""
     out = np.empty(a.shape[0], np.uint64)
     for r in range(a.shape[0]):
         low, high = np.uint64(0), np.uint64(0)
         for i in range(a.shape[1]):
-            wide = carryless(a[r, i], b[r, i])
-            low ^= wide[0]
-            high ^= wide[1]
+            double_word = carryless(a[r, i], b[r, i])
+            low ^= double_word[0]
+            high ^= double_word[1]
         out[r] = reduced(low, high)
     return out
 
 
 @compiled
 def _form(factors: Words, pairs: Words) -> Any:
-    """Return the sum over unordered pairs of blocks of both factors times the pair's element."""
+    """Return the sum of ``factors[k] * factors[m] * pair_products[k, m]`` over all ``k <= m``."""
     total = np.uint64(0)
     for k in range(factors.shape[0]):
         low, high = np.uint64(0), np.uint64(0)
         for m in range(k, factors.shape[0]):
-            wide = carryless(factors[m], pairs[k, m])
-            low ^= wide[0]
-            high ^= wide[1]
+            double_word = carryless(factors[m], pairs[k, m])
+            low ^= double_word[0]
+            high ^= double_word[1]
         total ^= product(reduced(low, high), factors[k])
     return total
 
 
 @compiled
 def curve(a: Words, b: Words, beyond: Words) -> Words:
-    """Evaluate the inner product of two vectors of blocks at successive points.
+    """Evaluate the inner product of the polynomials that interpolate the blocks of two vectors.
 
-    The points are each block but the last, then the combination of blocks in each row of
-    ``beyond``. Contiguous ``a`` and ``b`` of shape (block, element) and ``beyond`` of shape (row,
-    block) give (block - 1 + row,). All values follow from inner products of sums of two blocks, so
-    no combination is formed element by element.
+    ``a`` and ``b`` are contiguous and have shape (block, element); block ``k`` is the value of a
+    polynomial at the point ``k``. The result (block - 1 + row,) holds the inner product at each of
+    these points but the last, and then at the points whose Lagrange coefficients are
+    ``extrapolation_rows`` (row, block). As in Karatsuba's method, all values follow from inner
+    products of sums of two blocks, so no block is extrapolated element by element.
     """
-    width, size, row_count = a.shape[0], a.shape[1], beyond.shape[0]
-    pairs, own = np.zeros((width, width), np.uint64), rows(a, b)
+    block_count, size, row_count = a.shape[0], a.shape[1], beyond.shape[0]
+    pair_products, diagonal = np.zeros((block_count, block_count), np.uint64), rows(a, b)
     for tile in range(0, size, _TILE):
         count = min(_TILE, size - tile)
         last = tile + count - 1
-        for k in range(width):
-            for m in range(k + 1, width):
+        for k in range(block_count):
+            for m in range(k + 1, block_count):
                 low, high = crossed(a, b, k * size + tile, m * size + tile, count // 2)
-                pairs[k, m] ^= reduced(low, high)
+                pair_products[k, m] ^= reduced(low, high)
                 if count % 2:
-                    pairs[k, m] ^= product(a[k, last] ^ a[m, last], b[k, last] ^ b[m, last])
-    out = np.empty(width - 1 + row_count, np.uint64)
-    for k in range(width):
-        pairs[k, k] = own[k]
-        for m in range(k + 1, width):
-            pairs[k, m] ^= own[k] ^ own[m]
-    for k in range(width - 1):  # To assign a slice, numba compiles an error message for seconds.
-        out[k] = own[k]
+                    pair_products[k, m] ^= product(a[k, last] ^ a[m, last], b[k, last] ^ b[m, last])
+    out = np.empty(block_count - 1 + row_count, np.uint64)
+    for k in range(block_count):
+        pair_products[k, k] = diagonal[k]
+        for m in range(k + 1, block_count):
+            pair_products[k, m] ^= diagonal[k] ^ diagonal[m]
+    for k in range(block_count - 1):  # A slice assignment would take seconds longer to compile.
+        out[k] = diagonal[k]
     for row in range(row_count):
-        out[width - 1 + row] = _form(beyond[row], pairs)
+        out[block_count - 1 + row] = _form(beyond[row], pair_products)
     return out
 
 
 @compiled
 def _octal_times(a: Any, b: Any) -> Any:
-    """Multiply 64 elements of GF(8), three planes each."""
+    """Multiply 64 pairs of GF(8) elements; each operand is three bit planes."""
     c3, c4 = (a[1] & b[2]) ^ (a[2] & b[1]), a[2] & b[2]
     return (
         (a[0] & b[0]) ^ c3,
@@ -165,14 +169,17 @@ def _octal_times(a: Any, b: Any) -> Any:
 
 @compiled
 def _octal_repeated(value: Any) -> Any:
-    """Return the planes of 64 times one element 0..7."""
+    """Return the three bit planes of 64 copies of a GF(8) element, given as 0..7."""
     zero = np.uint64(0)
     return zero - (value & _ONE), zero - ((value >> _ONE) & _ONE), zero - (value >> np.uint64(2))
 
 
 @compiled
 def octal_accumulate(out: Words, factor: Any, a: Words, b: Words, mask: Words) -> None:
-    """Add a factor 0..7 times ``a b + mask`` to ``out`` in place; all are bit-sliced (word, 3)."""
+    """Add ``factor * (a * b + mask)`` to ``out`` in place, in GF(8).
+
+    ``factor`` is one element 0..7, and the arrays are bit-sliced with shape (word, 3).
+    """
     weight = _octal_repeated(factor)
     for i in range(a.shape[0]):
         c = _octal_times((a[i, 0], a[i, 1], a[i, 2]), (b[i, 0], b[i, 1], b[i, 2]))
@@ -183,7 +190,10 @@ def octal_accumulate(out: Words, factor: Any, a: Words, b: Words, mask: Words) -
 
 @compiled
 def octal_combine(factors: Words, blocks: Words) -> Words:
-    """Return the sum over bit-sliced blocks (block, 3 word) times factors 0..7: (word, 3)."""
+    """Return a linear combination (word, 3) of bit-sliced GF(8) blocks (block, 3 * word).
+
+    Each factor is one element 0..7.
+    """
     out = np.zeros(blocks.shape[1], np.uint64)
     for k in range(blocks.shape[0]):
         weight, block = _octal_repeated(factors[k]), blocks[k]
@@ -199,7 +209,7 @@ def octal_combine(factors: Words, blocks: Words) -> Words:
 def lift(a: Words, basis: Words) -> Words:
     """Embed bit-sliced GF(8) elements into the large field: (word, 3) gives (64 word,).
 
-    ``basis`` holds the images of 1, w and w squared.
+    ``basis`` holds the elements of the large field that correspond to 1, w and w**2.
     """
     out = np.empty(a.shape[0] * 64, np.uint64)
     table = np.empty(8, np.uint64)
@@ -238,21 +248,21 @@ def transpose(square: Words) -> None:
 
 @compiled
 def slice_bits(values: Words, first: int, count: int) -> Words:
-    """Return bit planes first .. first+count-1 of elements of two words: (plane, word).
+    """Transpose 128-bit numbers (element, 2) into ``count`` bit planes from bit ``first`` on.
 
-    The planes are padded with zeros to whole words.
+    The result has shape (plane, word), and each plane is padded with zeros to whole words.
     """
     width = (values.shape[0] + 63) // 64
     out = np.zeros((count, width), np.uint64)
-    square = np.empty(64, np.uint64)
+    matrix = np.empty(64, np.uint64)
     for word in range(width):
         for half in range(first // 64, (first + count + 63) // 64):
             for k in range(64):
                 i = 64 * word + k
-                square[k] = values[i, half] if i < values.shape[0] else np.uint64(0)
-            transpose(square)
+                matrix[k] = values[i, half] if i < values.shape[0] else np.uint64(0)
+            transpose(matrix)
             for position in range(max(first, 64 * half), min(first + count, 64 * half + 64)):
-                out[position - first, word] = square[position - 64 * half]
+                out[position - first, word] = matrix[position - 64 * half]
     return out
 
 
@@ -261,24 +271,24 @@ def distances(count: int) -> Words:
     """Return the barycentric weights of the points 0 to ``count - 1``."""
     out = np.empty(count, np.uint64)
     for j in range(count):
-        bottom = np.uint64(1)
+        denominator = np.uint64(1)
         for k in range(count):
             if k != j:
-                bottom = product(bottom, np.uint64(j) ^ np.uint64(k))
-        out[j] = power(bottom, 2**63 - 2)
+                denominator = product(denominator, np.uint64(j) ^ np.uint64(k))
+        out[j] = power(denominator, 2**63 - 2)
     return out
 
 
 @compiled
 def weighed(inverted: Words, at: Any) -> Words:
-    """Return the Lagrange coefficients at a point, from the weights of :func:`distances`."""
+    """Return the Lagrange coefficients at ``point``, given the barycentric ``weights``."""
     count = inverted.shape[0]
     out = np.empty(count, np.uint64)
-    below, above = np.uint64(1), np.uint64(1)
+    prefix_product, suffix_product = np.uint64(1), np.uint64(1)
     for j in range(count):
-        out[j] = product(below, inverted[j])
-        below = product(below, at ^ np.uint64(j))
+        out[j] = product(prefix_product, inverted[j])
+        prefix_product = product(prefix_product, at ^ np.uint64(j))
     for j in range(count - 1, -1, -1):
-        out[j] = product(out[j], above)
-        above = product(above, at ^ np.uint64(j))
+        out[j] = product(out[j], suffix_product)
+        suffix_product = product(suffix_product, at ^ np.uint64(j))
     return out

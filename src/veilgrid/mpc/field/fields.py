@@ -28,7 +28,7 @@ _SMALL: Final = 2**62
 """Numbers of smaller magnitude are encoded and decoded as 64-bit integers."""
 
 _NEGATIVE_HIGH: Final = np.uint64(2**63 - 1)
-"""High word of the elements that stand for small negative numbers."""
+"""High word of the elements that represent small negative numbers."""
 
 _BITS: Final = np.array([[2**64 - 1], [2**63 - 1]], np.uint64)
 
@@ -41,6 +41,12 @@ class Field:
     ----------
     words
         Number of 64-bit words per element.
+    add, subtract, multiply, scale, combine, accumulate
+        Kernels on vectors; see :mod:`veilgrid.mpc.field.prime`.
+    row_inner_products, product_polynomial_values
+        Further kernels of that module, which compute inner products.
+    multiply_scalars, add_scalars, subtract_scalars, inverse
+        Operations on single elements, given as Python integers.
     """
 
     name: str
@@ -135,7 +141,7 @@ BINARY_FIELD: Final = Field(
 
 @cache
 def octal_basis() -> tuple[int, int, int]:
-    """Return the images of 1, w and w squared of GF(8) in the large binary field."""
+    """Return the elements of GF(2**63) that correspond to the basis 1, w, w**2 of GF(8)."""
     generator = 2
     while True:
         root = int(binary.power(np.uint64(generator), (2**63 - 1) // 7))
@@ -146,11 +152,11 @@ def octal_basis() -> tuple[int, int, int]:
 
 
 def octal_image(value: int) -> int:
-    """Return the image in the large field of an element 0..7 of GF(8)."""
-    image = 0
+    """Embed an element 0..7 of GF(8) into GF(2**63)."""
+    embedded = 0
     for bit, basis in enumerate(octal_basis()):
-        image ^= basis if value >> bit & 1 else 0
-    return image
+        embedded ^= basis if value >> bit & 1 else 0
+    return embedded
 
 
 def octal_times(a: int, b: int) -> int:
@@ -206,7 +212,7 @@ def encode_words(values: npt.NDArray[np.int64]) -> Words:
 
 
 def decode(vector: Words) -> list[int]:
-    """Return the signed integers that elements of the prime field stand for."""
+    """Return the signed integers that elements of the prime field represent."""
     canonical = prime.normalise(vector)
     low, high = canonical[:, 0], canonical[:, 1]
     is_negative = high == _NEGATIVE_HIGH
@@ -218,12 +224,12 @@ def decode(vector: Words) -> list[int]:
 
 
 def approximate(vector: Words) -> npt.NDArray[np.float64]:
-    """Return the signed integers that elements stand for, in floating point."""
+    """Return the signed integers that elements represent, rounded to floating point."""
     canonical = prime.normalise(vector)
     is_negative = canonical[:, 1] > _NEGATIVE_HIGH // 2
     low, high = np.where(is_negative, ~canonical.T & _BITS, canonical.T)
-    size = high * 2.0**64 + low
-    return np.asarray(np.where(is_negative, -size, size))
+    magnitude = high * 2.0**64 + low
+    return np.asarray(np.where(is_negative, -magnitude, magnitude))
 
 
 def words_of(data: bytes | bytearray | memoryview) -> Words:

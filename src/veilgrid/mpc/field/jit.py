@@ -25,11 +25,13 @@ def compiled(function: F) -> F:
 
 
 def _lanes_product(builder: Any, a: Any, b: Any, lane: int) -> Any:
-    """Multiply one word each of two pairs of words over GF(2), in one instruction."""
-    octet, name = ir.IntType(8), "llvm.x86.pclmulqdq"
-    kind = ir.FunctionType(_LANES, [_LANES, _LANES, octet])
-    function = builder.module.globals.get(name) or ir.Function(builder.module, kind, name=name)
-    return builder.call(function, [a, b, octet(0x11 * lane)])
+    """Emit the carry-less product of the given 64-bit lane of two 128-bit vectors."""
+    int8, name = ir.IntType(8), "llvm.x86.pclmulqdq"
+    function_type = ir.FunctionType(_LANES, [_LANES, _LANES, int8])
+    function = builder.module.globals.get(name) or ir.Function(
+        builder.module, function_type, name=name
+    )
+    return builder.call(function, [a, b, int8(0x11 * lane)])
 
 
 def _pair(context: Any, builder: Any, lanes: Any) -> Any:
@@ -40,7 +42,9 @@ def _pair(context: Any, builder: Any, lanes: Any) -> Any:
 @intrinsic  # type: ignore[untyped-decorator]
 def _carryless_native(typing_context: Any, a: Any, b: Any) -> Any:  # noqa: ARG001
     def generate(context: Any, builder: Any, _: Any, words: Any) -> Any:
-        factors = [builder.insert_element(_LANES([0, 0]), one, ir.IntType(32)(0)) for one in words]
+        factors = [
+            builder.insert_element(_LANES([0, 0]), word, ir.IntType(32)(0)) for word in words
+        ]
         return _pair(context, builder, _lanes_product(builder, factors[0], factors[1], 0))
 
     return _PAIR(types.uint64, types.uint64), generate
@@ -48,18 +52,20 @@ def _carryless_native(typing_context: Any, a: Any, b: Any) -> Any:  # noqa: ARG0
 
 @intrinsic  # type: ignore[untyped-decorator]
 def _crossed_native(typing_context: Any, a: Any, b: Any, at: Any, to: Any, count: Any) -> Any:  # noqa: ARG001
-    def generate(context: Any, builder: Any, signature: Any, given: Any) -> Any:
+    def generate(context: Any, builder: Any, signature: Any, arguments: Any) -> Any:
         total = cgutils.alloca_once_value(builder, _LANES([0, 0]))
-        with cgutils.for_range(builder, given[4]) as loop:
+        with cgutils.for_range(builder, arguments[4]) as loop:
             sums = []
             for k in (0, 1):
-                data = context.make_array(signature.args[k])(context, builder, given[k]).data
-                starts = (builder.gep(data, [first]) for first in given[2:4])
+                data = context.make_array(signature.args[k])(context, builder, arguments[k]).data
+                starts = (builder.gep(data, [first]) for first in arguments[2:4])
                 pairs = (builder.bitcast(start, _LANES.as_pointer()) for start in starts)
-                loaded = (builder.load(builder.gep(one, [loop.index]), align=8) for one in pairs)
+                loaded = (
+                    builder.load(builder.gep(pointer, [loop.index]), align=8) for pointer in pairs
+                )
                 sums.append(builder.xor(*loaded))
-            both = builder.xor(*(_lanes_product(builder, sums[0], sums[1], k) for k in (0, 1)))
-            builder.store(builder.xor(builder.load(total), both), total)
+            products = builder.xor(*(_lanes_product(builder, sums[0], sums[1], k) for k in (0, 1)))
+            builder.store(builder.xor(builder.load(total), products), total)
         return _pair(context, builder, builder.load(total))
 
     is_contiguous = a.layout == b.layout == "C"
@@ -68,32 +74,35 @@ def _crossed_native(typing_context: Any, a: Any, b: Any, at: Any, to: Any, count
 
 @compiled
 def carryless_portable(a: Any, b: Any) -> Any:
-    """Return low and high word of the product over GF(2), bit by bit."""
+    """Return the low and high word of a carry-less product, computed bit by bit."""
     zero, one, top = types.uint64(0), types.uint64(1), types.uint64(63)
     low, high = zero, zero
     for index in range(64):
         bit = types.uint64(index)
-        chosen = zero - ((b >> bit) & one)
-        low ^= (a << bit) & chosen
+        mask = zero - ((b >> bit) & one)
+        low ^= (a << bit) & mask
         # Two shifts, since a shift by 64 is undefined.
-        high ^= ((a >> one) >> (top - bit)) & chosen
+        high ^= ((a >> one) >> (top - bit)) & mask
     return low, high
 
 
 @compiled
 def crossed_portable(a: Any, b: Any, at: int, to: int, count: int) -> Any:
-    """Return what :data:`crossed` does, word by word."""
+    """Compute :data:`crossed` without the processor's carry-less multiplication."""
     low, high = types.uint64(0), types.uint64(0)
     left, right = a.reshape(-1), b.reshape(-1)
     for i in range(2 * count):
-        wide = carryless_portable(left[at + i] ^ left[to + i], right[at + i] ^ right[to + i])
-        low, high = low ^ wide[0], high ^ wide[1]
+        double_word = carryless_portable(left[at + i] ^ left[to + i], right[at + i] ^ right[to + i])
+        low, high = low ^ double_word[0], high ^ double_word[1]
     return low, high
 
 
 carryless: Any = _carryless_native if HAS_CARRYLESS else carryless_portable
-"""Product of two 64-bit polynomials over GF(2): low word, high word."""
+"""The product of two 64-bit polynomials over GF(2), as its low and high word."""
 
 crossed: Any = _crossed_native if HAS_CARRYLESS else crossed_portable
-"""Inner product over GF(2) of two contiguous arrays, where each is taken as the sum of its runs
-that begin at two flat places and are ``count`` pairs of words long: low word, high word."""
+"""The carry-less inner product of ``a1 ^ a2`` and ``b1 ^ b2``, as its low and high word.
+
+``a1`` and ``a2`` are the ``2 * count`` words that begin at two flat offsets of the contiguous
+array ``a``. ``b1`` and ``b2`` are those at the same offsets of ``b``.
+"""

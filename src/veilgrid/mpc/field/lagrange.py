@@ -1,4 +1,8 @@
-"""Evaluation points of the parties, Lagrange coefficients and parity checks [mpc 2]."""
+"""Evaluation points of the parties, Lagrange coefficients and parity checks [mpc 2].
+
+It also has the coefficients of pseudo-random secret sharing (PRSS), in which each *key set* of ``n
+- degree`` parties holds one common key. Parties are numbered from 1.
+"""
 
 from collections.abc import Callable, Sequence
 from functools import cache
@@ -23,13 +27,13 @@ from veilgrid.mpc.field.fields import (
 
 def lagrange(field: Field, points: Sequence[int], at: int) -> list[int]:
     """Return the Lagrange coefficients that interpolate from ``points`` to the point ``at``."""
-    below, factors = [1], []
+    prefix_products, factors = [1], []
     for other in points:
-        below.append(field.times(below[-1], field.minus(at, other)))
-    above = 1
+        prefix_products.append(field.times(prefix_products[-1], field.minus(at, other)))
+    suffix_product = 1
     for j, weight in reversed(list(enumerate(_barycentric_weights(field, tuple(points))))):
-        factors.append(field.times(field.times(below[j], above), weight))
-        above = field.times(above, field.minus(at, points[j]))
+        factors.append(field.times(field.times(prefix_products[j], suffix_product), weight))
+        suffix_product = field.times(suffix_product, field.minus(at, points[j]))
     return factors[::-1]
 
 
@@ -98,44 +102,45 @@ def _spike(
 
 @cache
 def spike(field: Field, n: int, members: tuple[int, ...], party: int) -> int:
-    """Return the value at ``party`` of the polynomial that is one at 0, zero outside ``members``.
+    """Return the PRSS coefficient of ``party`` for the key set ``members``.
 
-    Its degree is the number of parties outside ``members``. PRSS multiplies a value that these
-    members know by this *spike* polynomial to obtain a Shamir sharing of it.
+    It is the party's value of the polynomial that is one at 0 and zero at every non-member, whose
+    degree is the number of parties outside ``members``. Multiplying a value that the members know
+    by this polynomial gives a Shamir sharing of it.
     """
     outside = [evaluation_point(field, i) for i in range(1, n + 1) if i not in members]
     return _spike(
         outside,
         evaluation_point(field, party),
         field.times,
-        lambda top, bottom: field.times(top, field.inverse(bottom)),
+        lambda numerator, denominator: field.times(numerator, field.inverse(denominator)),
         field.minus,
     )
 
 
 @cache
 def spikes(field: Field, n: int, degree: int, party: int) -> Words:
-    """Return :func:`spike` for each set that a party is in, as a vector."""
+    """Return a party's PRSS coefficients for all its key sets, as a vector."""
     party_sets = [members for members in key_sets(n, degree) if party in members]
     return field.vector(spike(field, n, members, party) for members in party_sets)
 
 
 @cache
 def octal_spike(n: int, members: tuple[int, ...], party: int) -> int:
-    """Return the same as :func:`spike` in GF(8)."""
+    """Return the PRSS coefficient of ``party`` for the key set ``members``, in GF(8)."""
     outside = [i for i in range(1, n + 1) if i not in members]
     return _spike(
         outside,
         party,
         octal_times,
-        lambda top, bottom: octal_times(top, octal_inverse(bottom)),
+        lambda numerator, denominator: octal_times(numerator, octal_inverse(denominator)),
         lambda a, b: a ^ b,
     )
 
 
 @cache
 def octal_weights(n: int) -> tuple[int, ...]:
-    """Return the same as :func:`weights` in GF(8)."""
+    """Return the coefficients that reconstruct the secret from all ``n`` shares in GF(8)."""
     factors = []
     for party in range(1, n + 1):
         value = 1
@@ -148,9 +153,10 @@ def octal_weights(n: int) -> tuple[int, ...]:
 
 @cache
 def octal_parity(n: int, degree: int) -> tuple[tuple[int, ...], ...]:
-    """Return rows that vanish on every sharing of that degree, and its opening row, in GF(8).
+    """Return the reconstruction row and the parity checks of a sharing of that degree in GF(8).
 
-    The first row gives the secret from the first ``degree + 1`` shares.
+    The first row gives the secret from the first ``degree + 1`` shares. The other rows give zero
+    for every consistent sharing.
     """
     first = list(range(1, degree + 2))
     rows = []
@@ -172,7 +178,7 @@ def octal_parity(n: int, degree: int) -> tuple[tuple[int, ...], ...]:
 
 @cache
 def parity(field: Field, n: int, degree: int) -> tuple[tuple[int, ...], ...]:
-    """Return the opening row and the rows that vanish on every sharing of that degree."""
+    """Return the reconstruction row, then the parity checks of a sharing of that degree."""
     invariant(0 <= degree < n, "a sharing needs more parties than its degree")
     points = [evaluation_point(field, i) for i in range(1, n + 1)]
     first = points[: degree + 1]

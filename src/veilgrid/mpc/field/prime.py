@@ -2,6 +2,9 @@
 
 An element is two 64-bit words, low word first, in an array of shape (element, 2). Results are
 canonical up to one exception: the prime itself may stand for zero; :func:`normalise` removes it.
+
+The functions on *blocks*, which are equally long pieces of a vector, serve the multiplication check
+(:mod:`veilgrid.mpc.multiplication_check`).
 """
 
 from typing import Any
@@ -19,7 +22,7 @@ _FULL = np.uint64(0xFFFFFFFFFFFFFFFF)
 _TOP = np.uint64(63)
 
 _SMALL = np.uint64(2**30)
-"""Fewer factors of smaller magnitude than this add up within a word."""
+"""If the factors and their count are below this limit, their sum fits in one word."""
 
 _TILE = 512
 """Number of elements processed at a time."""
@@ -64,16 +67,17 @@ def scale(factor: Words, a: Words) -> Words:
 
 @compiled
 def _combine_small(sizes: Words, flips: Words, blocks: Words) -> Words:
-    """Do as :func:`combine` with factors of one word; ``flips`` are all ones for negative ones.
+    """Compute :func:`combine` for small signed factors, which need only one word each.
 
-    The complement of two words is one more than their negative, which is taken off beforehand.
+    A sign mask is all ones if the factor is negative, and the block is then complemented. The
+    128-bit complement of x equals 1 - x in the field, so the surplus is subtracted beforehand.
     """
     zero, out = np.uint64(0), np.empty((blocks.shape[1], 2), np.uint64)
-    more = zero
+    correction = zero
     for k in range(blocks.shape[0]):
-        more += sizes[k] & flips[k]
+        correction += sizes[k] & flips[k]
     for i in range(blocks.shape[1]):
-        total = (~more, _MASK, zero, zero, zero)
+        total = (~correction, _MASK, zero, zero, zero)
         for k in range(blocks.shape[0]):
             low, high = blocks[k, i, 0] ^ flips[k], blocks[k, i, 1] ^ flips[k]
             total = add_product(total, sizes[k], zero, low, high)
@@ -84,18 +88,21 @@ def _combine_small(sizes: Words, flips: Words, blocks: Words) -> Words:
 
 @compiled
 def combine(factors: Words, blocks: Words) -> Words:
-    """Return the sum over blocks of factor times block: (block, 2), (block, element, 2).
+    """Return a linear combination of blocks (block, element, 2) with factors (block, 2).
 
-    Blocks may be any words.
+    The blocks need not be reduced: they may hold any pairs of words.
     """
     count, is_small = blocks.shape[1], blocks.shape[0] < _SMALL
-    sizes, flips = np.empty(blocks.shape[0], np.uint64), np.empty(blocks.shape[0], np.uint64)
+    magnitudes, sign_masks = (
+        np.empty(blocks.shape[0], np.uint64),
+        np.empty(blocks.shape[0], np.uint64),
+    )
     for k in range(blocks.shape[0]):
-        flips[k] = _FULL if factors[k, 1] == _MASK else np.uint64(0)
-        sizes[k] = factors[k, 0] ^ flips[k]
-        is_small &= factors[k, 1] == flips[k] & _MASK and sizes[k] < _SMALL
+        sign_masks[k] = _FULL if factors[k, 1] == _MASK else np.uint64(0)
+        magnitudes[k] = factors[k, 0] ^ sign_masks[k]
+        is_small &= factors[k, 1] == sign_masks[k] & _MASK and magnitudes[k] < _SMALL
     if is_small:
-        return _combine_small(sizes, flips, blocks)
+        return _combine_small(magnitudes, sign_masks, blocks)
     out = np.empty((count, 2), np.uint64)
     for i in range(count):
         total = NO_PRODUCTS
@@ -118,7 +125,7 @@ def accumulate(out: Words, factor: Words, a: Words) -> None:
 
 @compiled
 def rows(a: Words, b: Words) -> Words:
-    """Return the inner product of each row: (row, column, 2) twice gives (row, 2)."""
+    """Return the row-wise inner products (row, 2) of two arrays of shape (row, column, 2)."""
     out = np.empty((a.shape[0], 2), np.uint64)
     for r in range(a.shape[0]):
         total = NO_PRODUCTS
@@ -136,7 +143,7 @@ def _difference(a0: Any, a1: Any, b0: Any, b1: Any) -> Any:
 
 @compiled
 def _form(factors: Words, pairs: Words) -> Any:
-    """Return the sum over unordered pairs of blocks of both factors times the pair's element."""
+    """Return the sum of ``factors[k] * factors[m] * pair_products[k, m]`` over all ``k <= m``."""
     total = NO_PRODUCTS
     for k in range(factors.shape[0]):
         row = NO_PRODUCTS
@@ -149,19 +156,20 @@ def _form(factors: Words, pairs: Words) -> Any:
 
 @compiled
 def curve(a: Words, b: Words, beyond: Words) -> Words:
-    """Evaluate the inner product of two vectors of blocks at successive points.
+    """Evaluate the inner product of the polynomials that interpolate the blocks of two vectors.
 
-    The points are each block but the last, then the combination of blocks in each row of
-    ``beyond``. ``a`` and ``b`` of shape (block, element, 2) and ``beyond`` of shape (row, block, 2)
-    give (block - 1 + row, 2). All values follow from inner products of sums of two blocks, so no
-    combination is formed element by element.
+    ``a`` and ``b`` have shape (block, element, 2); block ``k`` is the value of a polynomial at the
+    point ``k``. The result (block - 1 + row, 2) holds the inner product at each of these points but
+    the last, and then at the points whose Lagrange coefficients are ``extrapolation_rows`` (row,
+    block, 2). As in Karatsuba's method, all values follow from inner products of sums of two
+    blocks, so no block is extrapolated element by element.
     """
-    width, size, row_count = a.shape[0], a.shape[1], beyond.shape[0]
-    pairs = np.zeros((width, width, 2), np.uint64)
+    block_count, size, row_count = a.shape[0], a.shape[1], beyond.shape[0]
+    pair_products = np.zeros((block_count, block_count, 2), np.uint64)
     for tile in range(0, size, _TILE):
         start, stop = np.uint64(tile), np.uint64(min(tile + _TILE, size))
-        for k in range(width):
-            for m in range(k, width):
+        for k in range(block_count):
+            for m in range(k, block_count):
                 total = NO_PRODUCTS
                 if m == k:
                     for i in range(start, stop):
@@ -173,17 +181,23 @@ def curve(a: Words, b: Words, beyond: Words) -> Words:
                         r1 = b[k, i, 1] + b[m, i, 1] + np.uint64(r0 < b[k, i, 0])
                         total = add_product(total, l0, l1, r0, r1)
                 low, high = reduced(total)
-                pairs[k, m, 0], pairs[k, m, 1] = plus(pairs[k, m, 0], pairs[k, m, 1], low, high)
-    for k in range(width):
-        for m in range(k + 1, width):
-            s0, s1 = pairs[k, m, 0], pairs[k, m, 1]
-            s0, s1 = _difference(s0, s1, pairs[k, k, 0], pairs[k, k, 1])
-            pairs[k, m, 0], pairs[k, m, 1] = _difference(s0, s1, pairs[m, m, 0], pairs[m, m, 1])
-    out = np.empty((width - 1 + row_count, 2), np.uint64)
-    for k in range(width - 1):
-        out[k, 0], out[k, 1] = pairs[k, k, 0], pairs[k, k, 1]
+                pair_products[k, m, 0], pair_products[k, m, 1] = plus(
+                    pair_products[k, m, 0], pair_products[k, m, 1], low, high
+                )
+    for k in range(block_count):
+        for m in range(k + 1, block_count):
+            s0, s1 = pair_products[k, m, 0], pair_products[k, m, 1]
+            s0, s1 = _difference(s0, s1, pair_products[k, k, 0], pair_products[k, k, 1])
+            pair_products[k, m, 0], pair_products[k, m, 1] = _difference(
+                s0, s1, pair_products[m, m, 0], pair_products[m, m, 1]
+            )
+    out = np.empty((block_count - 1 + row_count, 2), np.uint64)
+    for k in range(block_count - 1):
+        out[k, 0], out[k, 1] = pair_products[k, k, 0], pair_products[k, k, 1]
     for row in range(row_count):
-        out[width - 1 + row, 0], out[width - 1 + row, 1] = _form(beyond[row], pairs)
+        out[block_count - 1 + row, 0], out[block_count - 1 + row, 1] = _form(
+            beyond[row], pair_products
+        )
     return out
 
 
@@ -202,7 +216,7 @@ def from_signed(values: npt.NDArray[np.int64]) -> Words:
 
 @compiled
 def row_sums(a: Words) -> Words:
-    """Return the sum of each row: (row, column, 2) gives (row, 2)."""
+    """Return the row sums (row, 2) of an array of shape (row, column, 2)."""
     out = np.empty((a.shape[0], 2), np.uint64)
     for r in range(a.shape[0]):
         s0, s1 = np.uint64(0), np.uint64(0)
@@ -214,7 +228,7 @@ def row_sums(a: Words) -> Words:
 
 @compiled
 def subset_sums(a: Words, chosen: npt.NDArray[np.uint8]) -> Words:
-    """Return for each row of bits (row, element) the sum of the elements that it chooses."""
+    """Return the sum of the selected elements for each row of a 0/1 matrix (row, element)."""
     out = np.empty((chosen.shape[0], 2), np.uint64)
     for r in range(chosen.shape[0]):
         s0, s1 = np.uint64(0), np.uint64(0)
@@ -248,7 +262,7 @@ def sums_by_index(a: Words, index: npt.NDArray[np.int64], count: int) -> Words:
 
 @compiled
 def add_rows(a: Words, into: npt.NDArray[np.int64], taken: npt.NDArray[np.int64]) -> None:
-    """Add row ``taken[k]`` to row ``into[k]`` of (row, column, 2) in place, one after the other."""
+    """For each k in order, add row ``source_rows[k]`` of ``a`` to row ``target_rows[k]``."""
     for k in range(into.shape[0]):
         r, s = into[k], taken[k]
         for i in range(a.shape[1]):
@@ -269,15 +283,15 @@ def apply_matrix(matrix: Words, a: Words) -> Words:
 
 @compiled
 def weighed(inverted: Words, at: Words) -> Words:
-    """Return the Lagrange coefficients of the points 0, 1, ... at the single element ``at``.
+    """Return the Lagrange coefficients of the nodes 0, 1, ... at ``point``, of shape (1, 2).
 
-    ``inverted`` holds the barycentric weights of the points.
+    ``weights`` holds the barycentric weights of the nodes.
     """
     out, zero = inverted.copy(), np.uint64(0)
-    for is_back in range(2):
+    for is_backward_pass in range(2):
         p0, p1 = np.uint64(1), zero
         for step in range(out.shape[0]):
-            j = out.shape[0] - 1 - step if is_back else step
+            j = out.shape[0] - 1 - step if is_backward_pass else step
             out[j, 0], out[j, 1] = times(out[j, 0], out[j, 1], p0, p1)
             d0, d1 = _difference(at[0, 0], at[0, 1], np.uint64(j), zero)
             p0, p1 = times(p0, p1, d0, d1)
@@ -289,11 +303,11 @@ def normalise(a: Words) -> Words:
     """Reduce arbitrary pairs of words to canonical field elements."""
     out = np.empty_like(a)
     for i in range(a.shape[0]):
-        wrap = a[i, 1] >> _TOP
-        r0 = a[i, 0] + wrap
-        r1 = (a[i, 1] & _MASK) + np.uint64(r0 < wrap)
+        overflow = a[i, 1] >> _TOP
+        r0 = a[i, 0] + overflow
+        r1 = (a[i, 1] & _MASK) + np.uint64(r0 < overflow)
         if (r1 == _MASK and r0 == _FULL) or r1 > _MASK:
-            # The prime is zero; 2**127 is one.
+            # Modulo the prime, 2**127 - 1 is zero and 2**127 is one.
             r0, r1 = np.uint64(r1 > _MASK), np.uint64(0)
         out[i, 0], out[i, 1] = r0, r1
     return out

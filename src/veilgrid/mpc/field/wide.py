@@ -1,7 +1,7 @@
 """Intrinsics for arithmetic modulo 2**127 - 1 on integers wider than numba supports.
 
-Numbers are little-endian sequences of words. A sum of products is accumulated in five words and
-reduced once.
+Numbers are little-endian sequences of 64-bit words. A sum of products is kept in an accumulator of
+five words and reduced only once. The private functions emit LLVM instructions.
 """
 
 from collections.abc import Sequence
@@ -23,7 +23,7 @@ _OPERANDS: Final = (types.uint64,) * 4
 
 @intrinsic  # type: ignore[untyped-decorator]
 def plus(typing_context: Any, a0: Any, a1: Any, b0: Any, b1: Any) -> Any:  # noqa: ARG001
-    """Add two numbers whose sum is at most twice the prime."""
+    """Add two numbers modulo the prime; their sum must not exceed twice the prime."""
 
     def generate(context: Any, builder: Any, _: Any, words: Any) -> Any:
         total = _added(builder, _joined(builder, words[:2], 128), _joined(builder, words[2:], 128))
@@ -34,7 +34,7 @@ def plus(typing_context: Any, a0: Any, a1: Any, b0: Any, b1: Any) -> Any:  # noq
 
 @intrinsic  # type: ignore[untyped-decorator]
 def times(typing_context: Any, a0: Any, a1: Any, b0: Any, b1: Any) -> Any:  # noqa: ARG001
-    """Multiply two numbers below 2**127."""
+    """Multiply two numbers below 2**127 modulo the prime."""
 
     def generate(context: Any, builder: Any, _: Any, words: Any) -> Any:
         product = _folded(builder, _product(builder, words), 2)
@@ -45,7 +45,7 @@ def times(typing_context: Any, a0: Any, a1: Any, b0: Any, b1: Any) -> Any:  # no
 
 @intrinsic  # type: ignore[untyped-decorator]
 def add_product(typing_context: Any, total: Any, a0: Any, a1: Any, b0: Any, b1: Any) -> Any:  # noqa: ARG001
-    """Add the product of any two numbers of two words to a sum of products."""
+    """Add the product of any two 128-bit numbers to an accumulator, without reduction."""
 
     def generate(context: Any, builder: Any, _: Any, arguments: Any) -> Any:
         before = _joined(builder, unpack_tuple(builder, arguments[0]), 320)
@@ -57,7 +57,7 @@ def add_product(typing_context: Any, total: Any, a0: Any, a1: Any, b0: Any, b1: 
 
 @intrinsic  # type: ignore[untyped-decorator]
 def reduced(typing_context: Any, total: Any) -> Any:  # noqa: ARG001
-    """Return a sum of products as an element."""
+    """Reduce an accumulator to a field element."""
 
     def generate(context: Any, builder: Any, _: Any, arguments: Any) -> Any:
         total_bits = _joined(builder, unpack_tuple(builder, arguments[0]), 320)
@@ -86,7 +86,7 @@ def _product(builder: Any, words: Sequence[Any]) -> Any:
 
 
 def _digit(builder: Any, number: Any, position: int) -> Any:
-    """Return one digit of a number in base 2**127, a base that equals one in the field."""
+    """Return one digit of a number in base 2**127, which is congruent to 1 modulo the prime."""
     shifted = builder.trunc(builder.lshr(number, number.type(_BITS * position)), ir.IntType(128))
     return builder.and_(shifted, shifted.type(2**_BITS - 1))
 
@@ -97,6 +97,7 @@ def _added(builder: Any, a: Any, b: Any) -> Any:
 
 
 def _folded(builder: Any, number: Any, digit_count: int) -> Any:
+    """Reduce a number modulo the Mersenne prime by adding its digits in base 2**127."""
     total = _digit(builder, number, 0)
     for position in range(1, digit_count):
         total = _added(builder, total, _digit(builder, number, position))

@@ -14,13 +14,13 @@ _TILE = 32
 def project(data: Words, start: int, factors: Words) -> Words:
     """Return for each client the sum of its elements from ``start`` times public factors.
 
-    ``factors`` has shape (1 or client, element, 2); one row goes with every client.
+    ``factors`` has shape (1 or client, element, 2); a single row applies to every client.
     """
     count = data.shape[0]
     out = np.empty((count, 2), np.uint64)
-    single = factors.shape[0] == 1
+    has_one_row = factors.shape[0] == 1
     for i in range(count):
-        row = 0 if single else i
+        row = 0 if has_one_row else i
         total = NO_PRODUCTS
         for k in range(factors.shape[1]):
             total = add_product(
@@ -45,10 +45,10 @@ def column_sums(data: Words, start: int, size: int, weights: Words) -> Words:
     for first in range(0, count, _TILE):
         tile = rows[first : min(first + _TILE, count)]
         for k in range(size):
-            total, at = NO_PRODUCTS, np.uint64(start + k)
+            total, column = NO_PRODUCTS, np.uint64(start + k)
             for row in tile:
                 w0, w1 = weights[row, 0], weights[row, 1]
-                total = add_product(total, data[row, at, 0], data[row, at, 1], w0, w1)
+                total = add_product(total, data[row, column, 0], data[row, column, 1], w0, w1)
             low, high = reduced(total)
             out[k, 0], out[k, 1] = plus(out[k, 0], out[k, 1], low, high)
     return out

@@ -1,4 +1,8 @@
-"""Columnar storage of many clients' submissions, with one array row per client [figures 1]."""
+"""Columnar storage of many clients' submissions, with one array row per client [figures 1].
+
+A submission has one seed for each set of ``n - degree`` parties, and a public *correction*; the
+input is their sum once the seeds are expanded (:mod:`veilgrid.mpc.inputs.client`).
+"""
 
 import weakref
 from collections.abc import Iterator, Mapping
@@ -68,8 +72,8 @@ class Rows:
         self._commitments[row] = np.frombuffer(b"".join(submission.commitments), np.uint8).reshape(
             -1, _DIGEST
         )
-        boxes = np.frombuffer(b"".join(submission.boxes), np.uint8)
-        self._boxes[row] = boxes.reshape(self._boxes.shape[1:])
+        payloads = np.frombuffer(b"".join(submission.boxes), np.uint8)
+        self._boxes[row] = payloads.reshape(self._boxes.shape[1:])
         self._signatures[row] = np.frombuffer(submission.signature, np.uint8)
         seeds = [received.seeds.get(members) for members in self._own]
         self._has_seed[row] = [seed is not None for seed in seeds]
@@ -83,7 +87,7 @@ class Rows:
     def _share(self, row: int, seeds: Mapping[Members, bytes]) -> Words:
         """Return this party's share of an input: its expanded seeds plus the correction.
 
-        One extra element, which has no correction, is the client's pad [mpc 7.9].
+        One extra element, which has no correction, is the client's one-time pad [mpc 7.9].
         """
         mailbox, correction = self._mailbox, PRIME_FIELD.from_words(with_pad(self.corrections[row]))
         words = np.array(
@@ -100,7 +104,7 @@ class Rows:
             mailbox.label(name),
             self.corrections[row].tobytes(),
             [commitment.tobytes() for commitment in self._commitments[row]],
-            [box.tobytes() for box in self._boxes[row]],
+            [payload.tobytes() for payload in self._boxes[row]],
             self._signatures[row].tobytes(),
         )
         return CheckedSubmission(submission, self._digests[row].tobytes(), self.seeds(row))
@@ -117,7 +121,7 @@ class Rows:
         """Return a client's submission, or None."""
         return self[name] if self.__contains__(name) else None
 
-    def pop(self, name: str, default: None = None) -> None:  # noqa: ARG002 - as of a dict
+    def pop(self, name: str, default: None = None) -> None:  # noqa: ARG002 - as in dict.pop
         """Remove a client's submission."""
         row = self.place[name]
         self.is_present[row] = False
@@ -139,13 +143,15 @@ class Rows:
         self._has_seed[:] = True
 
     def roster(self) -> Words:
-        """Return each client's submission digest and which of this party's seeds are invalid."""
+        """Return the roster: each submission's digest and a bit mask of its invalid seeds."""
         digests = np.ascontiguousarray(self._digests).view("<u8")
-        bad = np.zeros(len(self.place), np.uint64)
+        invalid_seeds = np.zeros(len(self.place), np.uint64)
         for index, members in enumerate(self._own):
             bit = np.uint64(1 << self._sets.index(members))
-            bad |= np.where(self._has_seed[:, index] | ~self.is_present, np.uint64(0), bit)
-        return np.concatenate([digests, bad[:, np.newaxis]], axis=1).reshape(-1)
+            invalid_seeds |= np.where(
+                self._has_seed[:, index] | ~self.is_present, np.uint64(0), bit
+            )
+        return np.concatenate([digests, invalid_seeds[:, np.newaxis]], axis=1).reshape(-1)
 
 
 def with_pad(correction: Words) -> Words:

@@ -1,4 +1,9 @@
-"""Agreement on the set of client submissions, which are forwarded where missing [mpc 7.5]."""
+"""Agreement on the set of client submissions, which are forwarded where missing [mpc 7.5].
+
+Each party broadcasts a *roster* with one entry per client: the digest of the submission that it
+holds, and a bit mask of the seeds in it that it could not read. A submission has one seed for each
+set of ``n - degree`` parties (:mod:`veilgrid.mpc.inputs.client`).
+"""
 
 from collections.abc import Sequence
 from typing import Final
@@ -15,7 +20,7 @@ from veilgrid.mpc.messages import Submission
 from veilgrid.mpc.prss import Members
 from veilgrid.mpc.rounds import EMPTY, Incoming, Round, Steps
 
-_ENTRY: Final = 5  # An entry has four words of digest and one of complaints.
+_ENTRY: Final = 5  # Four words hold the digest, and one the bit mask of unreadable seeds.
 
 
 def agree_on_submissions(
@@ -25,15 +30,15 @@ def agree_on_submissions(
 
     The reason for excluding any other client is added to ``flags``.
     """
-    entries = yield Round(_roster(mailbox, names), label="roster")
-    if _is_unanimous(entries):
-        digests = _table(entries)[0][:, :4]
+    rosters = yield Round(_roster(mailbox, names), label="roster")
+    if _is_unanimous(rosters):
+        digests = _table(rosters)[0][:, :4]
         return {name: digest.tobytes() for name, digest in zip(names, digests, strict=True)}
-    agreed = _agreed_digests(mpc, entries, names, flags)
-    if _missing_submissions(mpc, entries, names, agreed):
-        yield from _forward(mpc, mailbox, entries, names, agreed)
-        entries = yield Round(_roster(mailbox, names), label="roster again")
-    yield from _repair_seeds(mpc, mailbox, entries, names, agreed, flags)
+    agreed = _agreed_digests(mpc, rosters, names, flags)
+    if _missing_submissions(mpc, rosters, names, agreed):
+        yield from _forward(mpc, mailbox, rosters, names, agreed)
+        rosters = yield Round(_roster(mailbox, names), label="roster again")
+    yield from _repair_seeds(mpc, mailbox, rosters, names, agreed, flags)
     if len(agreed) < len(names):
         # A program may end here. Parties that were sent different rosters must not end differently.
         yield from mpc.agree()
@@ -49,8 +54,8 @@ def _roster(mailbox: Mailbox, names: Sequence[str]) -> Words:
         if received is None:
             roster += bytes(8 * _ENTRY)
             continue
-        bad = sum(bit for bit, members in party_sets if members not in received.seeds)
-        roster += received.digest + bad.to_bytes(8, "little")
+        invalid_seeds = sum(bit for bit, members in party_sets if members not in received.seeds)
+        roster += received.digest + invalid_seeds.to_bytes(8, "little")
     return words_of(roster)
 
 
@@ -77,9 +82,9 @@ def _agreed_digests(
             digest = table[row, :4].tobytes()
             if any(digest):
                 counts[digest] = counts.get(digest, 0) + 1
-        enough = [digest for digest, count in counts.items() if count >= mpc.n - mpc.degree]
-        if len(enough) == 1:
-            agreed[name] = enough[0]
+        with_quorum = [digest for digest, count in counts.items() if count >= mpc.n - mpc.degree]
+        if len(with_quorum) == 1:
+            agreed[name] = with_quorum[0]
         else:
             flags[name] = "contradictory" if counts and len(counts) > 1 else "missing"
     return agreed
@@ -89,7 +94,7 @@ def _missing_submissions(
     mpc: Engine, entries: Sequence[Incoming], names: Sequence[str], agreed: dict[str, bytes]
 ) -> list[tuple[str, int]]:
     """Return the submissions that some party lacks, each with the first party that holds it."""
-    tables, lacking = _table(entries), []
+    tables, missing = _table(entries), []
     for row, name in enumerate(names):
         if name not in agreed:
             continue
@@ -99,18 +104,18 @@ def _missing_submissions(
             if tables[party - 1][row, :4].tobytes() == agreed[name]
         ]
         if len(holders) < mpc.n:
-            lacking.append((name, holders[0]))
-    return lacking
+            missing.append((name, holders[0]))
+    return missing
 
 
 def _size(mailbox: Mailbox, name: str) -> int:
     """Return the maximum size in words of this client's encoded submission."""
-    sets = len(key_sets(mailbox.n, mailbox.degree))
-    box_size = 16 * sets + 64
+    set_count = len(key_sets(mailbox.n, mailbox.degree))
+    ciphertext_length = 16 * set_count + 64
     byte_count = (
         16 * mailbox.size(name)
-        + 40 * sets
-        + mailbox.n * box_size
+        + 40 * set_count
+        + mailbox.n * ciphertext_length
         + 4 * len(name)
         + len(mailbox.session)
         + 512
@@ -126,17 +131,17 @@ def _forward(
     agreed: dict[str, bytes],
 ) -> Steps[None]:
     """Forward submissions to parties that lack them; a party that listed one must produce it."""
-    lacking = _missing_submissions(mpc, entries, names, agreed)
+    missing = _missing_submissions(mpc, entries, names, agreed)
     lengths = [0] * mpc.n
     outgoing = [EMPTY]
-    for name, holder in lacking:
+    for name, holder in missing:
         lengths[holder - 1] += _size(mailbox, name)
         received = mailbox.received.get(name)
         if holder == mpc.me and received is not None:
             outgoing.append(_encode_padded(received.submission, _size(mailbox, name)))
     incoming = yield Round(np.concatenate(outgoing), tuple(lengths), label="submissions")
     offsets = [0] * mpc.n
-    for name, holder in lacking:
+    for name, holder in missing:
         size = _size(mailbox, name)
         words = incoming[holder - 1].shared[offsets[holder - 1] : offsets[holder - 1] + size]
         offsets[holder - 1] += size
@@ -158,14 +163,14 @@ def _accept_forwarded(
     try:
         submission = msgspec.msgpack.decode(data[8 : 8 + length], type=Submission)
     except msgspec.DecodeError:
-        raise CheckFailed("a party did not show a submission it claimed", (holder,)) from None
+        raise CheckFailed("a party did not forward a submission it listed", (holder,)) from None
     if digest_of(submission) != digest or submission.client != name:
-        raise CheckFailed("a party did not show a submission it claimed", (holder,))
-    known = mailbox.received.get(name)
-    if known is None or known.digest != digest:
+        raise CheckFailed("a party did not forward a submission it listed", (holder,))
+    stored = mailbox.received.get(name)
+    if stored is None or stored.digest != digest:
         mailbox.received.pop(name, None)
         if mailbox.accept_vouched(submission):
-            raise CheckFailed("a party showed a forged submission", (holder,))
+            raise CheckFailed("a party forwarded a forged submission", (holder,))
 
 
 def _repair_seeds(
@@ -188,31 +193,31 @@ def _repair_seeds(
             continue
         for index, members in enumerate(sets):
             holders = mailbox.holders(members)
-            lacking = [p for p in holders if int(tables[p - 1][row, 4]) >> index & 1]
-            senders = [p for p in holders if p not in lacking]
-            if lacking and not senders:
+            complainants = [p for p in holders if int(tables[p - 1][row, 4]) >> index & 1]
+            senders = [p for p in holders if p not in complainants]
+            if complainants and not senders:
                 flags[name] = "unreadable"
                 del agreed[name]
                 break
-            if lacking:
-                repairs.append((name, members, senders[0], lacking))
+            if complainants:
+                repairs.append((name, members, senders[0], complainants))
     repairs = [repair for repair in repairs if repair[0] in agreed]
     if not repairs:
         return
     outgoing = np.zeros((mpc.n, len(repairs), 2), np.uint64)
-    for row, (name, members, sender, lacking) in enumerate(repairs):
+    for row, (name, members, sender, complainants) in enumerate(repairs):
         if sender == mpc.me:
             seed = mailbox.received[name].seeds.get(members, bytes(16))
-            outgoing[[party - 1 for party in lacking], row] = words_of(seed)
+            outgoing[[party - 1 for party in complainants], row] = words_of(seed)
     private = tuple(outgoing.reshape(mpc.n, -1))
     incoming = yield Round(EMPTY, private=private, private_length=2 * len(repairs), label="seeds")
-    for row, (name, members, sender, lacking) in enumerate(repairs):
-        if mpc.me not in lacking:
+    for row, (name, members, sender, complainants) in enumerate(repairs):
+        if mpc.me not in complainants:
             continue
         seed = incoming[sender - 1].private[2 * row : 2 * row + 2].tobytes()
         received = mailbox.received[name]
         if not mailbox.is_committed(received.submission, members, seed):
-            # Nobody is named, because others cannot verify a private message without seeing it.
+            # No party is blamed, because others cannot verify a private message without seeing it.
             raise CheckFailed("a party did not send a seed that it claimed to hold")
         received.seeds[members] = seed
         mailbox.received[name] = received

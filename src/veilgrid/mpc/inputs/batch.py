@@ -2,19 +2,22 @@
 
 In short, for a computation over 100,000 clients::
 
-    parts = (Number("kw", 0, upper_of_each), OneHot("bin", 64), Scaled("part", "bin", "kw"))
+    parts = (Number("kw", 0, upper_bounds), OneHot("bin", 64), ScaledOneHot("part", "bin", "kw"))
     layout = Layout(parts)
-    mailbox = BulkMailbox(party, n, degree, session, clients, box_key, layout)
+    mailbox = BulkMailbox(party, n, degree, session, clients, decryption_key, layout)
     mailbox.accept(submission)                 # while messages arrive; the costly part
-    batch = yield from bulk_intake(mpc, mailbox, count_min)
-    batch.number("kw")                         # Shares, one a client; zero where not counted
-    batch.column_sums("bin", weights)          # Shares, one an element: weighted sum over clients
-    batch.rows("part")                         # Shares, client by client
+    batch = yield from receive_batch(mpc, mailbox, count_min)
+    batch.number("kw")                         # one share per client; zero if it is excluded
+    batch.column_sums("bin", weights)          # one share per element: weighted sum over clients
+    batch.rows("part")                         # all elements of a part, client by client
 
 A client calls ``submit(session, name, layout.encode({...})[0], ...)`` of
 :mod:`veilgrid.mpc.inputs.client`. One opened number validates all inputs. Only if it is not zero is
 one number per client opened; invalid inputs are then flagged and either excluded or replaced by
 their fallback. :func:`plain_batch` builds the same batch in cleartext.
+
+The kinds of parts are defined in :mod:`veilgrid.mpc.inputs.layout`; a *spike* is a vector with at
+most one non-zero element. A *pad* is a one-time pad that masks a client's private output.
 """
 
 import hashlib
@@ -64,7 +67,7 @@ class BulkMailbox(Mailbox):
 
     Parameters
     ----------
-    party, n, degree, session, clients, box_key
+    party, n, degree, session, clients, decryption_key
         As for :class:`~veilgrid.mpc.inputs.client.Mailbox`. The order of ``clients`` determines the
         rows of all arrays and must be the same at all parties. Their sizes are ignored.
     layout
@@ -103,7 +106,7 @@ class BulkMailbox(Mailbox):
         rows = self.received
         if pads is not None:
             rows.pads[:] = pads
-        invariant(shares.shape == rows.shares.shape, "one share for each element and client")
+        invariant(shares.shape == rows.shares.shape, "there is one share per element and client")
         rows.shares[:] = shares
         rows.is_present[:] = True
         rows.mark()
@@ -124,8 +127,8 @@ class BulkMailbox(Mailbox):
     def taken(self, mpc: Engine, flags: dict[str, str]) -> Steps[tuple[Mask, Words, Words]]:
         """Return the agreed clients, their input shares and pads; exclusions go to ``flags``."""
         names = self.names
-        chosen = yield from _agree_on_clients(mpc, self, names, flags)
-        return chosen, *_shares(self.received, chosen)
+        is_agreed = yield from _agree_on_clients(mpc, self, names, flags)
+        return is_agreed, *_shares(self.received, is_agreed)
 
     @property
     def box_octets(self) -> int:
@@ -138,7 +141,7 @@ class BulkMailbox(Mailbox):
 
 @dataclass(frozen=True, slots=True, eq=False)
 class Blockwise:
-    """Input shares that are too large to store and are recomputed block by block on each read.
+    """Input shares that are too large to store, and are recomputed block by block on each read.
 
     Attributes
     ----------
@@ -201,7 +204,7 @@ class BulkBatch:
     @property
     def elements(self) -> Words:
         """The local shares of all inputs, (client, element, 2); needs :meth:`kept`."""
-        invariant(not isinstance(self.data, Blockwise), "shares are kept where they are chosen")
+        invariant(not isinstance(self.data, Blockwise), "the shares are held in memory")
         return self.data  # type: ignore[return-value]
 
     def kept(self) -> "BulkBatch":
@@ -339,18 +342,18 @@ def bulk_intake(mpc: Engine, mailbox: Inputs, count_min: int = 1) -> Steps[BulkB
     If there are fewer than ``count_min``, the computation ends before anything else is opened.
     """
     names, flags = mailbox.names, dict[str, str]()
-    chosen, data, pads = yield from mailbox.taken(mpc, flags)
+    is_agreed, data, pads = yield from mailbox.taken(mpc, flags)
     if isinstance(mailbox, BulkMailbox) and isinstance(data, np.ndarray):
-        valid = yield from _validate_new(mpc, mailbox, data, chosen)
+        valid = yield from _validate_new(mpc, mailbox, data, is_agreed)
     else:
-        valid = yield from _validate(mpc, mailbox.layout, data, chosen, mailbox.told)
+        valid = yield from _validate(mpc, mailbox.layout, data, is_agreed, mailbox.told)
     mailbox.told("computing")
-    for row in np.flatnonzero(chosen & ~valid):
+    for row in np.flatnonzero(is_agreed & ~valid):
         flags[names[row]] = "invalid"
     if int(valid.sum()) < count_min:
         raise RunAborted(
             f"only {int(valid.sum())} of {len(names)} inputs are valid, at least {count_min} are "
-            "needed before anything opens; wait for more clients or lower the minimum"
+            "needed before anything is revealed; wait for more clients or lower the minimum"
         )
     replaced = ~valid if mailbox.fallback is not None else np.zeros(len(names), bool)
     if isinstance(data, Blockwise):
@@ -374,7 +377,7 @@ def _agree_on_clients(
     digest = hashlib.sha256(table.tobytes() + mailbox.received.known.tobytes()).digest()
     incoming = yield Round(words_of(digest), label="roster digest")
     entries = table.reshape(-1, 5)
-    # An unreadable seed appears in the roster of every party that reports it as unreadable.
+    # A roster entry is a submission's digest (four words) and a bit mask of its unreadable seeds.
     is_same = all(np.array_equal(message.shared, incoming[0].shared) for message in incoming)
     if is_same and not entries[:, 4].any():
         is_present: Mask = (entries[:, :4] != 0).any(axis=1)
@@ -382,17 +385,17 @@ def _agree_on_clients(
         return is_present
     # The parties' cached validation results may differ as well.
     mailbox.received.known[:] = UNCHECKED
-    chosen = yield from agree_on_submissions(mpc, mailbox, names, flags)
-    return np.array([name in chosen for name in names], bool)
+    agreed = yield from agree_on_submissions(mpc, mailbox, names, flags)
+    return np.array([name in agreed for name in names], bool)
 
 
 def _shares(rows: Rows, chosen: Mask) -> tuple[Words, Words]:
-    """Return shares of all chosen inputs, valid or not: (client, element, 2), and of pads."""
-    stray = rows.is_present & ~chosen
-    if not stray.any():
+    """Return shares of all agreed inputs, valid or not: (client, element, 2), and of pads."""
+    is_excluded = rows.is_present & ~chosen
+    if not is_excluded.any():
         return rows.shares, rows.pads
     data, pads = rows.shares.copy(), rows.pads.copy()
-    data[stray] = pads[stray] = 0
+    data[is_excluded] = pads[is_excluded] = 0
     return data, pads
 
 
@@ -434,13 +437,13 @@ def _validate(
     total, done, pending = PRIME_FIELD.zeros(1), 0, 0
     for rows, part, block in _split_blocks(layout, data):
         progress(f"{done:,} of {count:,} inputs checked")
-        left, right, rest = _claims(part, block, Stream(seed, b"bulk validity"))
+        left, right, linear_terms = _claims(part, block, Stream(seed, b"bulk validity"))
         block_weights = np.ascontiguousarray(weights[rows])
         _apply_weights(left, block_weights)
         product = yield from mpc.product(
             PRIME_FIELD, left.reshape(-1, 2), right.reshape(-1, 2), left.shape[0] * left.shape[1]
         )
-        errors = PRIME_FIELD.add(product, PRIME_FIELD.inner(block_weights, rest))
+        errors = PRIME_FIELD.add(product, PRIME_FIELD.inner(block_weights, linear_terms))
         total = PRIME_FIELD.add(total, errors)
         del left, right
         done, pending = done + len(block), pending + block.size // 2
@@ -454,14 +457,14 @@ def _validate(
         selected = np.flatnonzero(chosen[rows])
         if not selected.size:
             continue
-        left, right, rest = _claims(part, block, Stream(seed, b"bulk validity"))
+        left, right, linear_terms = _claims(part, block, Stream(seed, b"bulk validity"))
         products = yield from mpc.product(
             PRIME_FIELD,
             left[selected].reshape(-1, 2),
             right[selected].reshape(-1, 2),
             left.shape[1],
         )
-        opened = yield from _reveal_blinded(mpc, PRIME_FIELD.add(products, rest[selected]))
+        opened = yield from _reveal_blinded(mpc, PRIME_FIELD.add(products, linear_terms[selected]))
         valid[rows[selected]] = [value == 0 for value in opened]
     return valid
 
@@ -469,7 +472,7 @@ def _validate(
 def _split_blocks(
     layout: Layout, data: Words | Blockwise
 ) -> Iterator[tuple[Integers, Layout, Words]]:
-    """Yield blocks of clients with at most :data:`_ELEMENTS` elements, each with its layout."""
+    """Yield blocks of clients with at most :data:`_ELEMENTS` elements, and their layouts."""
     count, size, _ = data.shape
     step, all_rows = max(_ELEMENTS // size, 1), np.arange(count)
     if isinstance(data, Blockwise):
@@ -487,8 +490,8 @@ def _apply_weights(left: Words, weights: Words) -> None:
     width = left.shape[1]
     for first in range(0, len(left), _CHUNK_CLIENTS):
         block = left[first : first + _CHUNK_CLIENTS]
-        spread = np.repeat(weights[first : first + _CHUNK_CLIENTS], width, axis=0)
-        block[:] = PRIME_FIELD.multiply(spread, block.reshape(-1, 2)).reshape(block.shape)
+        repeated = np.repeat(weights[first : first + _CHUNK_CLIENTS], width, axis=0)
+        block[:] = PRIME_FIELD.multiply(repeated, block.reshape(-1, 2)).reshape(block.shape)
 
 
 def _reveal_blinded(mpc: Engine, errors: Words) -> Steps[list[int]]:
@@ -522,9 +525,11 @@ class _Factors:
         self.right[:, self._at : end] = bits
         for first in range(0, len(bits), _CHUNK_CLIENTS):
             block = np.ascontiguousarray(bits[first : first + _CHUNK_CLIENTS])
-            spread = np.tile(draw, (len(block), 1))
-            weighed = PRIME_FIELD.multiply(block.reshape(-1, 2), spread)
-            self.left[first : first + _CHUNK_CLIENTS, self._at : end] = weighed.reshape(block.shape)
+            repeated = np.tile(draw, (len(block), 1))
+            weighted = PRIME_FIELD.multiply(block.reshape(-1, 2), repeated)
+            self.left[first : first + _CHUNK_CLIENTS, self._at : end] = weighted.reshape(
+                block.shape
+            )
         self._at = end
 
 
@@ -536,50 +541,54 @@ def _claims(layout: Layout, data: Words, stream: Stream) -> tuple[Words, Words, 
 
     Returns
     -------
-    left, right : (client, product, 2); rest : (client, 2)
+    left, right : (client, product, 2)
+        The factors of the products.
+    linear_terms : (client, 2)
     """
     count = data.shape[0]
     factors = _Factors(count, layout)
-    rest = PRIME_FIELD.zeros(count)
+    linear_terms = PRIME_FIELD.zeros(count)
     for part in layout.parts:
         start, size = layout.start(part.name), layout.size_of(part)
-        draw = PRIME_FIELD.from_words(stream.words(2 * size))
+        coefficients = PRIME_FIELD.from_words(stream.words(2 * size))
         if isinstance(part, Number):
-            factors.put_bits(draw, data[:, start : start + size])
-            rest = PRIME_FIELD.subtract(rest, project(data, start, draw[np.newaxis]))
+            factors.put_bits(coefficients, data[:, start : start + size])
+            linear_terms = PRIME_FIELD.subtract(
+                linear_terms, project(data, start, coefficients[np.newaxis])
+            )
             continue
         scale = PRIME_FIELD.from_words(stream.words(2))
-        once = project(data, start, draw[np.newaxis])
+        linear_sum = project(data, start, coefficients[np.newaxis])
         if isinstance(part, Scaled):
-            unit = project(data, layout.start(part.one_hot), draw[np.newaxis])
+            unit = project(data, layout.start(part.one_hot), coefficients[np.newaxis])
             value = _value(layout, data, part.quantity)
             factors.put(PRIME_FIELD.scale(scale, unit), value)
-            rest = PRIME_FIELD.subtract(rest, PRIME_FIELD.scale(scale, once))
+            linear_terms = PRIME_FIELD.subtract(linear_terms, PRIME_FIELD.scale(scale, linear_sum))
             continue
-        squares = PRIME_FIELD.multiply(draw, draw)
-        twice = project(data, start, squares[np.newaxis])
-        factors.put(PRIME_FIELD.scale(scale, once), once)
+        squares = PRIME_FIELD.multiply(coefficients, coefficients)
+        square_sum = project(data, start, squares[np.newaxis])
+        factors.put(PRIME_FIELD.scale(scale, linear_sum), linear_sum)
         ones = encode_words(np.ones(size, np.int64))
         total = project(data, start, ones[np.newaxis])
         if isinstance(part, Spike):
             quantity = _value(layout, data, part.quantity)
-            minus = PRIME_FIELD.vector([-PRIME_FIELD.numbers(scale)[0] % PRIME])
-            factors.put(PRIME_FIELD.scale(minus, quantity), twice)
+            negated_scale = PRIME_FIELD.vector([-PRIME_FIELD.numbers(scale)[0] % PRIME])
+            factors.put(PRIME_FIELD.scale(negated_scale, quantity), square_sum)
         else:
             quantity = encode_words(np.ones(count, np.int64))
-            rest = PRIME_FIELD.subtract(rest, PRIME_FIELD.scale(scale, twice))
+            linear_terms = PRIME_FIELD.subtract(linear_terms, PRIME_FIELD.scale(scale, square_sum))
         factor = PRIME_FIELD.from_words(stream.words(2))
         residual = PRIME_FIELD.subtract(total, quantity)
-        rest = PRIME_FIELD.add(rest, PRIME_FIELD.scale(factor, residual))
+        linear_terms = PRIME_FIELD.add(linear_terms, PRIME_FIELD.scale(factor, residual))
     for equation in layout.equations:
         factor = PRIME_FIELD.from_words(stream.words(2))
         residual = _difference(layout, data, equation)
-        rest = PRIME_FIELD.add(rest, PRIME_FIELD.scale(factor, residual))
-    return factors.left, factors.right, rest
+        linear_terms = PRIME_FIELD.add(linear_terms, PRIME_FIELD.scale(factor, residual))
+    return factors.left, factors.right, linear_terms
 
 
 def _value(layout: Layout, data: Words, name: str) -> Words:
-    """Return shares of a number of every client, whether it counts or not."""
+    """Return shares of the number ``name`` of every client, whether it is valid or not."""
     part = layout.part(name)
     invariant(isinstance(part, Number), "a quantity is a number")
     weights = part.weights()  # type: ignore[union-attr]
@@ -593,8 +602,8 @@ def _difference(layout: Layout, data: Words, equation: Equal) -> Words:
     """Return each client's residual of an equation."""
     count = data.shape[0]
     constant = np.broadcast_to(np.asarray(equation.constant, np.int64), (count,))
-    shared = encode_words(np.ascontiguousarray(constant))
-    residual = PRIME_FIELD.subtract(PRIME_FIELD.zeros(count), shared)
+    encoded = encode_words(np.ascontiguousarray(constant))
+    residual = PRIME_FIELD.subtract(PRIME_FIELD.zeros(count), encoded)
     for name, factor in equation.terms:
         if isinstance(layout.part(name), Number):
             value = _value(layout, data, name)

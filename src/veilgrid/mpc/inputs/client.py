@@ -1,8 +1,10 @@
 """A client's single secret-shared submission, and the mailbox that receives it [mpc 7.4].
 
-A client chooses one seed for each set of parties. Its input is the sum of the expanded seeds plus a
-public correction, so even a malicious client cannot produce a sharing of the wrong degree. The same
-seeds also expand to *pads*: one-time pads that mask the client's private outputs [mpc 7.9].
+A client chooses one seed for each set of ``n - degree`` parties. Its input is the sum of the
+expanded seeds plus a public correction, so even a malicious client cannot produce a sharing of the
+wrong degree. The same seeds also expand to *pads*: one-time pads that mask the client's private
+outputs [mpc 7.9].
+A ``purpose`` is a domain separator that selects independent pads.
 """
 
 import hashlib
@@ -199,7 +201,7 @@ def submit_with_seeds(
     sets, n = key_sets(len(box_keys), degree), len(box_keys)
     set_seeds = [randomness.octets(_SEED) for _ in sets]
     seeds = Seeds(n, degree, Secret(b"".join(set_seeds)))
-    boxes = [
+    ciphertexts = [
         SealedBox(PublicKey(key)).encrypt(
             b"".join(
                 seed for members, seed in zip(sets, set_seeds, strict=True) if party in members
@@ -208,7 +210,7 @@ def submit_with_seeds(
         for party, key in enumerate(box_keys, 1)
     ]
     (correction,) = _corrections([seeds], [bits])
-    return _message(session, client, correction, seeds, boxes, signer), seeds
+    return _message(session, client, correction, seeds, ciphertexts, signer), seeds
 
 
 class LaterInput(NamedTuple):
@@ -245,8 +247,8 @@ def _corrections(
         for values in inputs
     ]
     counts = [len(part) for part in parts]
-    rest = PRIME_FIELD.subtract(np.concatenate(parts), words_of_each(seeds, counts))
-    data = octets_of(PRIME_FIELD.from_words(PRIME_FIELD.flat(rest)))
+    differences = PRIME_FIELD.subtract(np.concatenate(parts), words_of_each(seeds, counts))
+    data = octets_of(PRIME_FIELD.from_words(PRIME_FIELD.flat(differences)))
     ends = [0, *accumulate(16 * count for count in counts)]
     return [bytes(data[first:last]) for first, last in pairwise(ends)]
 
@@ -283,8 +285,9 @@ class Mailbox:
         This party's number, the number of parties and the degree of the sharing.
     clients
         The clients that may submit, with their keys and input sizes.
-    box_key, lasting_key
-        This party's decryption key of 32 bytes, and a second one that clients may have used.
+    decryption_key, long_term_key
+        This party's decryption key of 32 bytes, and a long-term one that clients may have used
+        instead.
 
     Attributes
     ----------
@@ -315,7 +318,7 @@ class Mailbox:
         ``counts`` gives the number of elements of each client, in the order of ``shares``. Added
         to the public corrections this yields shares of the inputs; with a ``purpose`` it adds
         pads that only each client can remove [mpc 7.9]. The result is a sharing among
-        :attr:`computing`, to whom a seed that all of them hold is just a constant.
+        :attr:`computing_parties`, to whom a seed that all of them hold is just a constant.
         """
         own_sets = [members for members in key_sets(self.n, self.degree) if self.party in members]
         seeds = {name: self.received[name].seeds for name in counts}
@@ -358,8 +361,8 @@ class Mailbox:
 
     def checked(self, submission: Submission, verify_key: bytes) -> bytes | None:
         """Return the digest of a submission that this key signed; None if it did not."""
-        is_genuine = verify(verify_key, DOMAIN, _payload(submission), submission.signature)
-        return digest_of(submission) if is_genuine else None
+        is_authentic = verify(verify_key, DOMAIN, _payload(submission), submission.signature)
+        return digest_of(submission) if is_authentic else None
 
     def accept_vouched(self, submission: Submission) -> str:
         """Store a submission that ``n - degree`` parties hold; return any rejection reason."""
@@ -379,7 +382,7 @@ class Mailbox:
             len(submission.correction) == 16 * self.size(submission.client)
             and submission.form == self.label(submission.client)
             and [len(digest) for digest in submission.commitments] == [32] * len(sets)
-            and [len(box) for box in submission.boxes] == self._box_lengths()
+            and [len(payload) for payload in submission.boxes] == self._box_lengths()
         )
 
     def _box_lengths(self) -> list[int]:
@@ -401,7 +404,7 @@ class Mailbox:
         return {members: data[_SEED * k : _SEED * (k + 1)] for k, members in enumerate(party_sets)}
 
     def _decrypt(self, box: bytes) -> bytes:
-        """Decrypt a box with the first key that works; return no bytes if none does."""
+        """Decrypt with the first key that works; return no bytes if none does."""
         for decryptor in self._boxes:
             try:
                 return decryptor.decrypt(box)
@@ -411,11 +414,13 @@ class Mailbox:
 
     def shown_seeds(self) -> list[tuple[str, Members, bytes]]:
         """Return the seeds that this party could not read and that others have sent it."""
-        shown = []
+        forwarded = []
         for name, received in sorted(self.received.items()):
             readable = self._valid_seeds(received.submission)
-            shown += [(name, *pair) for pair in received.seeds.items() if pair[0] not in readable]
-        return shown
+            forwarded += [
+                (name, *pair) for pair in received.seeds.items() if pair[0] not in readable
+            ]
+        return forwarded
 
     def is_committed(self, submission: Submission, members: Members, seed: bytes) -> bool:
         """Return whether the client committed to this seed of this set."""
@@ -452,8 +457,9 @@ class LaterMailbox(Mailbox):
         return []
 
     def _seeds_of(self, submission: Submission) -> dict[Members, bytes]:
-        known = self._first.received.get(self._first_names[submission.client])
-        masters = {} if known is None else known.seeds
+        first_submission = self._first.received.get(self._first_names[submission.client])
+        master_seeds = {} if first_submission is None else first_submission.seeds
         return {
-            members: session_seed(self.session, members, seed) for members, seed in masters.items()
+            members: session_seed(self.session, members, seed)
+            for members, seed in master_seeds.items()
         }

@@ -55,7 +55,7 @@ def gateways_of(count: int, size: int, silent: Sequence[int] = ()) -> dict[str, 
     size
         Number of elements in an input.
     silent
-        Clients that have nothing to send.
+        The indices of the clients that have nothing to send.
     """
     senders = np.setdiff1d(np.arange(count), np.asarray(silent, np.int64), assume_unique=True)
     step = max(ELEMENTS_MAX // size, 1)
@@ -70,7 +70,7 @@ class GatewayMailbox(Mailbox):
 
     Parameters
     ----------
-    party, n, degree, session, clients, box_key
+    party, n, degree, session, clients, decryption_key
         As for :class:`~veilgrid.mpc.inputs.client.Mailbox`, with the gateways as clients.
     names
         The clients behind the gateways, in the order of the rows of all arrays.
@@ -113,10 +113,10 @@ class GatewayMailbox(Mailbox):
 
         Parties in one process receive the same message object, so the result is cached for all.
         """
-        known = _checked.get(id(submission))
-        if known is not None and known.submission is submission and known.key == verify_key:
-            self._cache_entries.append(known)
-            return known.digest
+        cached = _checked.get(id(submission))
+        if cached is not None and cached.submission is submission and cached.key == verify_key:
+            self._cache_entries.append(cached)
+            return cached.digest
         digest = super().checked(submission, verify_key)
         if digest is not None:
             checked = _Checked(submission, verify_key, digest)
@@ -130,10 +130,10 @@ class GatewayMailbox(Mailbox):
         """Return the agreed clients, their input shares and pads; exclusions go to ``flags``."""
         gateway_flags: dict[str, str] = {}
         agreed = yield from agree_on_submissions(mpc, self, list(self.clients), gateway_flags)
-        chosen = np.zeros(len(self.names), bool)
+        is_agreed = np.zeros(len(self.names), bool)
         pads = np.zeros((len(self.names), 2), np.uint64)
         for gateway in agreed:
-            chosen[self.rows[gateway]] = True
+            is_agreed[self.rows[gateway]] = True
 
         def blocks() -> Iterator[tuple[Integers, Words]]:
             for gateway in agreed:
@@ -143,7 +143,7 @@ class GatewayMailbox(Mailbox):
                 yield rows, shares[: -len(rows)].reshape(len(rows), -1, 2)
 
         shape = (len(self.names), self._size, 2)
-        data: Words | Blockwise = Blockwise(blocks, shape, chosen)
+        data: Words | Blockwise = Blockwise(blocks, shape, is_agreed)
         if shape[0] * shape[1] <= KEPT_MAX:
             data = np.zeros(shape, np.uint64)
             for rows, block in blocks():
@@ -151,12 +151,12 @@ class GatewayMailbox(Mailbox):
         reasons = {
             int(row): reason for name, reason in gateway_flags.items() for row in self.rows[name]
         }
-        for row in np.flatnonzero(~chosen):
+        for row in np.flatnonzero(~is_agreed):
             flags[self.names[row]] = reasons.get(int(row), "missing")
-        return chosen, data, pads
+        return is_agreed, data, pads
 
     def _shares(self, gateway: str) -> Words:
-        """Return shares of a gateway's inputs, followed by one pad per client [mpc 7.9]."""
+        """Return shares of a gateway's inputs, followed by each client's one-time pad [mpc 7.9]."""
         correction = words_of(self.received[gateway].submission.correction)
         padding = np.zeros(2 * len(self.rows[gateway]), np.uint64)
         words = np.concatenate([correction, padding])

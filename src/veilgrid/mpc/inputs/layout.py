@@ -1,8 +1,8 @@
 """The structure of client inputs: bounded numbers, one-hot and scaled vectors [figures 1.1].
 
-An input is a vector of integers. It is valid if it satisfies a few equations, most of which are
-products of two linear functions of its elements. The shares of all clients can therefore be
-validated together.
+An input is a vector of integers, which consists of named *parts*. It is valid if it satisfies a few
+equations, most of which are products of two linear functions of its elements. The shares of all
+clients can therefore be validated together.
 """
 
 from collections.abc import Mapping, Sequence
@@ -39,14 +39,14 @@ class Number:
     def __post_init__(self) -> None:
         """Reject a lower bound above the upper bound."""
         low, high = np.broadcast_arrays(np.atleast_1d(self.lower), np.atleast_1d(self.upper))
-        crossed = np.flatnonzero(low > high)
-        if crossed.size:
-            problem = f"lower bound {low[crossed[0]]} is above upper bound {high[crossed[0]]}"
-            raise InputError([Finding(f"{self.name}, client {int(crossed[0])}", problem)])
+        inverted = np.flatnonzero(low > high)
+        if inverted.size:
+            problem = f"lower bound {low[inverted[0]]} is above upper bound {high[inverted[0]]}"
+            raise InputError([Finding(f"{self.name}, client {int(inverted[0])}", problem)])
 
     @property
     def extents(self) -> Integers:
-        """Largest value above the lower bound: (1 or client,)."""
+        """The upper bound minus the lower bound, of shape (1 or client,)."""
         return np.atleast_1d(np.asarray(self.upper, np.int64) - np.asarray(self.lower, np.int64))
 
     @property
@@ -65,17 +65,17 @@ class Number:
         Returns
         -------
         (1 or client, bit)
-            1, 2, 4, ... and, last, what is missing to the extent.
+            1, 2, 4, ... and a last weight that makes their sum equal the width of the range.
         """
-        extents = self.extents[:, np.newaxis]
+        widths = self.extents[:, np.newaxis]
         powers = np.int64(1) << np.arange(self.size, dtype=np.int64)
-        # A bit is plain if all bits up to it reach no more than the extent.
-        plain = np.where(2 * powers - 1 <= extents, powers, 0)
-        rest = extents - plain.sum(axis=1, keepdims=True)
-        first_zero = np.argmax(plain == 0, axis=1)
-        rows = np.flatnonzero(rest[:, 0] > 0)
-        plain[rows, first_zero[rows]] = rest[rows, 0]
-        return plain
+        # A weight is a power of two as long as the sum of the weights stays within the range.
+        weights = np.where(2 * powers - 1 <= widths, powers, 0)
+        remainder = widths - weights.sum(axis=1, keepdims=True)
+        first_zero = np.argmax(weights == 0, axis=1)
+        rows = np.flatnonzero(remainder[:, 0] > 0)
+        weights[rows, first_zero[rows]] = remainder[rows, 0]
+        return weights
 
 
 @dataclass(frozen=True, slots=True)
@@ -88,7 +88,7 @@ class OneHot:
 
 @dataclass(frozen=True, slots=True)
 class Spike:
-    """A vector that holds a secret quantity at one index and zeros elsewhere.
+    """A 1-sparse vector, which holds a secret quantity at one index and zeros elsewhere.
 
     Attributes
     ----------
@@ -155,17 +155,17 @@ class Layout:
     def __post_init__(self) -> None:
         """Reject an inconsistent layout."""
         names = [part.name for part in self.parts]
-        invariant(len(set(names)) == len(names), "parts have names of their own")
+        invariant(len(set(names)) == len(names), "the names of the parts are unique")
         for part in self.parts:
             if isinstance(part, Spike | Scaled):
                 invariant(isinstance(self.part(part.quantity), Number), "a quantity is a number")
             if isinstance(part, Scaled):
-                invariant(isinstance(self.part(part.one_hot), OneHot), "a one-hot part is scaled")
+                invariant(isinstance(self.part(part.one_hot), OneHot), "a scaled part is one-hot")
 
     def part(self, name: str) -> Part:
         """Return the part of that name."""
         matches = [part for part in self.parts if part.name == name]
-        invariant(len(matches) == 1, "a part that is asked for exists")
+        invariant(len(matches) == 1, "the layout has a part of this name")
         return matches[0]
 
     def size_of(self, part: Part) -> int:
@@ -178,11 +178,11 @@ class Layout:
         return sum(self.size_of(part) for part in self.parts)
 
     def start(self, name: str) -> int:
-        """Return where a part begins."""
+        """Return the index of a part's first element."""
         if not self._starts:  # Layouts of regional histograms have about 200 parts.
             ends = accumulate(map(self.size_of, self.parts), initial=0)
             self._starts.update(zip([part.name for part in self.parts], ends, strict=False))
-        invariant(name in self._starts, "a part that is asked for exists")
+        invariant(name in self._starts, "the layout has a part of this name")
         return self._starts[name]
 
     def bound(self, name: str) -> int:
@@ -203,21 +203,21 @@ class Layout:
             The value of each number, and the index of each one-hot part and spike. Scaled parts are
             derived from these.
         rows : (client,)
-            Which clients these are, where bounds differ; None: all in order.
+            The indices of these clients, which select their bounds. None means all, in order.
 
         Returns
         -------
         (client, element)
         """
         count = len(next(iter(values.values())))
-        chosen = np.arange(count) if rows is None else rows
+        client_rows = np.arange(count) if rows is None else rows
         inputs = np.zeros((count, self.size), np.int64)
         for part in self.parts:
             start = self.start(part.name)
             block = inputs[:, start : start + self.size_of(part)]
             match part:
                 case Number():
-                    block[:] = _bits(part, np.asarray(values[part.name], np.int64), chosen)
+                    block[:] = _bits(part, np.asarray(values[part.name], np.int64), client_rows)
                 case OneHot():
                     block[np.arange(count), np.asarray(values[part.name])] = 1
                 case Spike():
@@ -231,23 +231,23 @@ class Layout:
     def of_rows(self, rows: Integers) -> "Layout":
         """Return the layout for a subset of the clients, with unchanged element positions."""
 
-        def chosen(bound: int | Integers) -> int | Integers:
+        def select(bound: int | Integers) -> int | Integers:
             is_per_client = isinstance(bound, np.ndarray) and bound.size > 1
             return bound[rows] if is_per_client else bound  # type: ignore[index]
 
         parts = tuple(
-            replace(part, lower=chosen(part.lower), upper=chosen(part.upper), bits=part.size)
+            replace(part, lower=select(part.lower), upper=select(part.upper), bits=part.size)
             if isinstance(part, Number)
             else part
             for part in self.parts
         )
         equations = tuple(
-            replace(equation, constant=chosen(equation.constant)) for equation in self.equations
+            replace(equation, constant=select(equation.constant)) for equation in self.equations
         )
         return Layout(parts, equations)
 
     def is_valid(self, inputs: Integers) -> npt.NDArray[np.bool_]:
-        """Return which inputs in the clear are valid: the oracle of the check on shares."""
+        """Return which cleartext inputs are valid; this is the reference for the secure check."""
         valid = np.ones(len(inputs), bool)
         for part in self.parts:
             block = self.block(inputs, part.name)
@@ -293,15 +293,15 @@ def _bits(part: Number, values: Integers, rows: Integers) -> Integers:
     """Encode values as bits; any excess goes into the first bit and makes it invalid."""
     weights, lower = part.weights(), np.atleast_1d(np.asarray(part.lower, np.int64))
     weights = weights[rows] if len(weights) > 1 else np.repeat(weights, len(rows), axis=0)
-    rest = values - (lower[rows] if len(lower) > 1 else lower)
+    remainder = values - (lower[rows] if len(lower) > 1 else lower)
     bits = np.zeros(weights.shape, np.int64)
     all_rows = np.arange(len(rows))
     order = np.argsort(-weights, axis=1, kind="stable")
     for k in range(weights.shape[1]):
         column = order[:, k]
         weight = weights[all_rows, column]
-        fits = (weight > 0) & (weight <= rest)
+        fits = (weight > 0) & (weight <= remainder)
         bits[all_rows, column] = fits
-        rest = rest - np.where(fits, weight, 0)
-    bits[:, 0] += 2 * rest  # Any remainder makes this element invalid as a bit.
+        remainder = remainder - np.where(fits, weight, 0)
+    bits[:, 0] += 2 * remainder  # Any remainder makes this element invalid as a bit.
     return bits

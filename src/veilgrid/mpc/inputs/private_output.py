@@ -3,7 +3,7 @@
 A client's seeds also expand to one-time pads, which the client knows and the parties hold in
 shares. The parties publicly open the value plus its pad, and only the client can remove the pad.
 Any ``degree`` parties lack one of its seeds, so the pad is uniform to them. The opened value is
-verified like any other output.
+verified like any other output. A ``purpose`` is a domain separator that selects independent pads.
 """
 
 from collections.abc import Sequence
@@ -39,13 +39,15 @@ def open_padded(
     public, padded
         The public numbers, and 16 bytes per client; see :func:`read_padded`.
     """
-    invariant(len(private) == len(batch.names), "one number a client")
+    invariant(len(private) == len(batch.names), "there is one output for each client")
     data = private.data
-    without = {name for name, reason in batch.flags.items() if reason not in WITH_PAD}
-    lacking = [row for row, name in enumerate(batch.names) if name in without] if without else []
-    if lacking:
+    without_pad = {name for name, reason in batch.flags.items() if reason not in WITH_PAD}
+    rows_without_pad = (
+        [row for row, name in enumerate(batch.names) if name in without_pad] if without_pad else []
+    )
+    if rows_without_pad:
         data = data.copy()
-        data[lacking] = 0
+        data[rows_without_pad] = 0
     if not isinstance(mpc, Engine):
         public_values = yield from mpc.open(public)
         return public_values, _to_bytes(data)
@@ -113,9 +115,11 @@ def read_padded(reports: Sequence[bytes], row: int, pad: Secret[int], degree: in
     for value in values:
         if len(value) == _WIDTH and values.count(value) > degree:
             opened = PRIME_FIELD.numbers(PRIME_FIELD.from_words(words_of(value)))[0]
-            output = (opened - pad.reveal_to("taking a pad off")) % PRIME
+            output = (opened - pad.reveal_to("pad removal")) % PRIME
             return output if output <= PRIME // 2 else output - PRIME
-    raise InputError([Finding("result", "the parties tell different things", "ask the others")])
+    raise InputError(
+        [Finding("result", "too few parties report the same value", "ask more parties")]
+    )
 
 
 def read_each(reports: Sequence[bytes], pads: Secret[Words], degree: int) -> list[int]:
@@ -128,8 +132,8 @@ def read_each(reports: Sequence[bytes], pads: Secret[Words], degree: int) -> lis
     """
     agreed = next((report for report in reports if list(reports).count(report) > degree), None)
     if agreed is None:
-        rows = range(len(pads.reveal_to("counting them")))
-        numbers = PRIME_FIELD.numbers(pads.reveal_to("taking pads off"))
+        rows = range(len(pads.reveal_to("length check")))
+        numbers = PRIME_FIELD.numbers(pads.reveal_to("pad removal"))
         return [read_padded(reports, row, Secret(numbers[row]), degree) for row in rows]
     opened = PRIME_FIELD.from_words(words_of(agreed))
-    return decode(PRIME_FIELD.subtract(opened, pads.reveal_to("taking pads off")))
+    return decode(PRIME_FIELD.subtract(opened, pads.reveal_to("pad removal")))

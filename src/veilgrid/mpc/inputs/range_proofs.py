@@ -35,7 +35,7 @@ GROUP_MAX: Final = 1 << 10
 """Maximum size of a group; an accepted element exceeds its bound at most by twice this factor."""
 
 _DROPPED_STEP: Final = 8
-"""Dropped bits are a multiple of this, so that groups with similar bounds share a circuit."""
+"""Comparisons ignore a multiple of this many low bits, so that similar groups share a circuit."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -89,9 +89,9 @@ def out_of_range(mpc: Engine, parts: Mapping[str, BoundedVector]) -> Steps[list[
 
     Notes
     -----
-    Let ``edge`` bound the honest sums of a group, and let an element exceed twice ``edge``. Fix the
+    Let ``B`` bound the honest sums of a group, and let an element exceed ``2 B``. Fix the
     choices for all other elements. The sums with and without this element differ by exactly its
-    value, so they are not both within ``[-edge, edge]``. Each is chosen with probability 1/2, so
+    value, so they are not both within ``[-B, B]``. Each is chosen with probability 1/2, so
     one subset passes with probability at most 1/2, and :data:`DRAWS` independent ones with
     ``2**-40``. Random signs in place of subsets would not work: an even number of elements near
     half the prime adds up to a small number whatever their signs.
@@ -106,21 +106,25 @@ def out_of_range(mpc: Engine, parts: Mapping[str, BoundedVector]) -> Steps[list[
         key=lambda sums: sums.dropped,
     )
     batches = [
-        (_slacks(mpc, list(batch), dropped), dropped)
-        for dropped, batch in groupby(subsets, lambda sums: sums.dropped)
+        (_slacks(mpc, list(batch), dropped_bits), dropped_bits)
+        for dropped_bits, batch in groupby(subsets, lambda sums: sums.dropped)
     ]
     signs = yield from signs_of_parts(mpc, batches)
     if not (yield from is_any_negative(mpc, signs)):
         return []
-    hidden = np.concatenate([vector.hidden for vector in signs])
-    twins = yield from generate_dabits(mpc, 1, 64 * len(hidden))
-    negative = yield from bits_to_numbers(mpc, hidden[np.newaxis], 64 * len(hidden), twins)
+    sign_shares = np.concatenate([vector.hidden for vector in signs])
+    dabits = yield from generate_dabits(mpc, 1, 64 * len(sign_shares))
+    negative = yield from bits_to_numbers(
+        mpc, sign_shares[np.newaxis], 64 * len(sign_shares), dabits
+    )
     is_used = np.concatenate(
         [np.arange(64 * len(vector.hidden)) < len(vector.known) for vector in signs]
     )
     opened = yield from mpc.open_elements(row_sums(negative.data[is_used].reshape(-1, DRAWS, 2)))
-    is_known = np.concatenate([vector.known for vector in signs]).reshape(-1, DRAWS).any(axis=1)
-    is_wrong = (is_known | (np.array(opened) != 0)).reshape(len(subsets), 2).any(axis=1)
+    is_publicly_negative = (
+        np.concatenate([vector.known for vector in signs]).reshape(-1, DRAWS).any(axis=1)
+    )
+    is_wrong = (is_publicly_negative | (np.array(opened) != 0)).reshape(len(subsets), 2).any(axis=1)
     return sorted({sums.client for sums in compress(subsets, is_wrong)})
 
 
@@ -143,17 +147,17 @@ def _sum_random_subsets(
     """
     count = len(elements)
     words = stream.words((DRAWS * count + 63) // 64)
-    chosen = np.unpackbits(words.view(np.uint8), bitorder="little")[: DRAWS * count]
-    chosen = chosen.reshape(DRAWS, count)
-    margin = edge // count * (count - int(chosen.sum(axis=1, dtype=np.uint16).max()))
+    selection = np.unpackbits(words.view(np.uint8), bitorder="little")[: DRAWS * count]
+    selection = selection.reshape(DRAWS, count)
+    margin = edge // count * (count - int(selection.sum(axis=1, dtype=np.uint16).max()))
     bits = max((2 * margin // dropped_error_max(mpc, 1)).bit_length() - 1, 0)
-    return _SubsetSums(client, subset_sums(elements, chosen), edge, bits - bits % _DROPPED_STEP)
+    return _SubsetSums(client, subset_sums(elements, selection), edge, bits - bits % _DROPPED_STEP)
 
 
 def _slacks(mpc: Engine, groups: Sequence[_SubsetSums], dropped: int) -> Shares:
-    """Return each sum's slack to both bounds, less the comparison error: (group, side, draw)."""
-    edges = mpc.constant([group.edge - dropped_error_max(mpc, dropped) // 2 for group in groups])
-    ceiling, sums = edges.repeat(DRAWS).data, np.concatenate([group.sums for group in groups])
+    """Return each sum's slack to both bounds less the comparison error: (group, side, subset)."""
+    bounds = mpc.constant([group.edge - dropped_error_max(mpc, dropped) // 2 for group in groups])
+    ceiling, sums = bounds.repeat(DRAWS).data, np.concatenate([group.sums for group in groups])
     sides = PRIME_FIELD.subtract(ceiling, sums), PRIME_FIELD.add(ceiling, sums)
     slacks = np.stack([side.reshape(-1, DRAWS, 2) for side in sides], axis=1).reshape(-1, 2)
     return mpc.wrap(slacks, 2 * max(group.edge for group in groups))

@@ -1,11 +1,11 @@
 """Submissions under registered keys, which need no public-key operations [figures 1.3].
 
-A client registers once, for example each morning: it encrypts a master seed for each set of parties
-and a MAC key for each party, and signs them. A submission then consists of the correction,
-commitments to seeds derived from the master seeds and the session, and one MAC per party. No party
-can forge the MAC for another, but a MAC proves nothing to third parties. A submission therefore
-counts once ``n - degree`` parties hold it, at least one of which is honest and has verified its own
-MAC.
+A client registers once, for example each morning: it encrypts a master seed for each set of ``n -
+degree`` parties and a MAC key for each party, and signs them. A submission then consists of the
+correction (the input minus the expanded seeds), commitments to seeds derived from the master seeds
+and the session, and one MAC per party. No party can forge the MAC for another, but a MAC proves
+nothing to third parties. A submission therefore counts once ``n - degree`` parties hold it, at
+least one of which is honest and has verified its own MAC.
 """
 
 import hashlib
@@ -74,7 +74,7 @@ class PartyKeys:
     code: Secret[bytes]
 
     def has_masters_of(self, other: "PartyKeys") -> bool:
-        """Return whether both give the same seeds."""
+        """Return whether both have the same master seeds."""
         ours, theirs = (keys.masters.reveal_to("comparison").values() for keys in (self, other))
         return hmac.compare_digest(b"".join(ours), b"".join(theirs))
 
@@ -108,18 +108,18 @@ def register(
         The client's signing key, and the source of the new keys.
     """
     n = len(box_keys)
-    invariant(2 * degree < n, "a majority is honest, so that one who holds a message is")
-    masters = {members: randomness.octets(_SEED) for members in key_sets(n, degree)}
-    codes = [randomness.octets(_MAC_LENGTH) for _ in range(n)]
-    boxes = []
+    invariant(2 * degree < n, "registered keys need an honest majority")
+    master_seeds = {members: randomness.octets(_SEED) for members in key_sets(n, degree)}
+    mac_keys = [randomness.octets(_MAC_LENGTH) for _ in range(n)]
+    ciphertexts = []
     for party, key in enumerate(box_keys, 1):
-        party_masters = [master for members, master in masters.items() if party in members]
-        boxes.append(
-            SealedBox(PublicKey(key)).encrypt(b"".join([*party_masters, codes[party - 1]]))
+        party_masters = [master for members, master in master_seeds.items() if party in members]
+        ciphertexts.append(
+            SealedBox(PublicKey(key)).encrypt(b"".join([*party_masters, mac_keys[party - 1]]))
         )
-    unsigned = Registration(scope, client, boxes, b"")
+    unsigned = Registration(scope, client, ciphertexts, b"")
     signed = msgspec.structs.replace(unsigned, signature=signer.sign(DOMAIN, _statement(unsigned)))
-    return signed, ClientKeys(Secret(masters), Secret(codes))
+    return signed, ClientKeys(Secret(master_seeds), Secret(mac_keys))
 
 
 def admit(
@@ -151,15 +151,17 @@ def admit(
     payload = _statement(registration)
     if not verify(enrolled.verify_key, DOMAIN, payload, registration.signature):
         return None
-    box = SealedBox(PrivateKey(box_key.reveal_to("decryption")))
+    decryptor = SealedBox(PrivateKey(box_key.reveal_to("decryption")))
     try:
-        data = box.decrypt(registration.boxes[party - 1])
+        data = decryptor.decrypt(registration.boxes[party - 1])
     except CryptoError:
         return None
     if len(data) != _SEED * len(party_sets) + _MAC_LENGTH:
         return None
-    masters = {members: data[_SEED * k : _SEED * (k + 1)] for k, members in enumerate(party_sets)}
-    return PartyKeys(Secret(masters), Secret(data[-_MAC_LENGTH:]))
+    master_seeds = {
+        members: data[_SEED * k : _SEED * (k + 1)] for k, members in enumerate(party_sets)
+    }
+    return PartyKeys(Secret(master_seeds), Secret(data[-_MAC_LENGTH:]))
 
 
 def _mac(key: bytes, submission: Submission) -> bytes:
@@ -190,23 +192,25 @@ def submit_keyed(session: bytes, client: str, bits: Sequence[int], keys: ClientK
     keys
         The keys returned by :func:`register`.
     """
-    masters = keys.masters.reveal_to("session seeds")
-    seeds = {members: session_seed(session, members, master) for members, master in masters.items()}
-    rest = encode(bits)
+    master_seeds = keys.masters.reveal_to("session seeds")
+    seeds = {
+        members: session_seed(session, members, master) for members, master in master_seeds.items()
+    }
+    correction = encode(bits)
     for members, seed in seeds.items():
         words = client_words(seed, members, 2 * len(bits))
-        rest = PRIME_FIELD.subtract(rest, PRIME_FIELD.from_words(words))
+        correction = PRIME_FIELD.subtract(correction, PRIME_FIELD.from_words(words))
     unsigned = Submission(
         session,
         client,
         f"keyed {len(bits)}",
-        bytes(octets_of(PRIME_FIELD.flat(PRIME_FIELD.from_words(PRIME_FIELD.flat(rest))))),
+        bytes(octets_of(PRIME_FIELD.flat(PRIME_FIELD.from_words(PRIME_FIELD.flat(correction))))),
         [commitment(session, client, members, seed) for members, seed in seeds.items()],
         [],
         b"",
     )
-    codes = [_mac(key, unsigned) for key in keys.codes.reveal_to("authentication")]
-    return msgspec.structs.replace(unsigned, boxes=codes)
+    macs = [_mac(key, unsigned) for key in keys.codes.reveal_to("authentication")]
+    return msgspec.structs.replace(unsigned, boxes=macs)
 
 
 class KeyedMailbox(BulkMailbox):
@@ -214,7 +218,7 @@ class KeyedMailbox(BulkMailbox):
 
     Parameters
     ----------
-    party, n, degree, session, clients, box_key, layout, fallback
+    party, n, degree, session, clients, decryption_key, layout, fallback
         As for :class:`~veilgrid.mpc.inputs.batch.BulkMailbox`.
     keys
         The keys returned by :func:`admit`. A client without an entry is rejected until it
@@ -235,7 +239,7 @@ class KeyedMailbox(BulkMailbox):
         keys: Mapping[str, PartyKeys],
         fallback: Integers | None = None,
     ) -> None:
-        invariant(2 * degree < n, "a majority is honest, so that one who holds a message is")
+        invariant(2 * degree < n, "registered keys need an honest majority")
         super().__init__(party, n, degree, session, clients, box_key, layout, fallback)
         self._keys = keys
         self._label = f"keyed {layout.size}"
@@ -276,7 +280,7 @@ class KeyedMailbox(BulkMailbox):
     def _refusal(self, submission: Submission) -> str:
         if not self._counts_here(submission.session):
             return "other session"
-        is_shaped = (
+        is_well_formed = (
             len(submission.correction) == 16 * self.size(submission.client)
             and submission.form == self._label
             and [len(digest) for digest in submission.commitments] == [32] * len(self._sets)
@@ -284,15 +288,15 @@ class KeyedMailbox(BulkMailbox):
             and not submission.signature
             and is_canonical(submission.correction)
         )
-        if not is_shaped:
+        if not is_well_formed:
             return "wrong shape"
         return "repeated" if submission.client in self.received else ""
 
     def _take(self, submission: Submission, keys: PartyKeys) -> str:
-        masters = keys.masters.reveal_to("session seeds")
+        master_seeds = keys.masters.reveal_to("session seeds")
         seeds = {
             members: seed
-            for members, master in masters.items()
+            for members, master in master_seeds.items()
             if self.is_committed(
                 submission, members, seed := session_seed(submission.session, members, master)
             )

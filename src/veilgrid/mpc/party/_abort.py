@@ -1,9 +1,10 @@
 """Abort a computation without revealing anything [mpc 8].
 
-A party that aborts sends one :class:`~veilgrid.mpc.messages.Alarm` and nothing else from then on.
-It names another party only on evidence that anybody could verify: two contradictory signed
-broadcasts, or a signed message that is invalid given the transcript that its sender signed.
-Without such evidence, all parties of the computation are listed as suspects.
+A party that aborts sends one abort notice, an :class:`~veilgrid.mpc.messages.Alarm`, and nothing
+else from then on. The alarm carries *receipts*, which are the signatures on the broadcasts that the
+party received. It blames another party only on evidence that anybody could verify: two
+contradictory signed broadcasts, or a signed message that is invalid given the transcript that its
+sender signed. Without such evidence, all parties of the computation are listed as suspects.
 """
 
 from typing import Final

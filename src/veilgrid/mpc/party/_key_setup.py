@@ -32,7 +32,7 @@ def set_up(
 ) -> Steps[Keyring]:
     """Return this party's keys after two rounds.
 
-    ``public`` stands for the public parameters of the computation, which must be equal everywhere.
+    ``public`` encodes the public parameters of the computation, which must be equal everywhere.
     """
     groups = groups_of(n, degree)
     local = {k: randomness.octets(_KEY_BYTES) for k, members in enumerate(groups) if me in members}

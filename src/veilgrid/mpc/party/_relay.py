@@ -1,8 +1,9 @@
 """Retransmission of missing messages through the other parties [mpc 7.2].
 
-Any party that received a broadcast can forward it. Private words cannot be forwarded, so the party
-that lacks them signs a fresh encryption key, and the others carry its request to the sender and
-the encrypted answer back. A sender that does not answer is then silent to everyone who asked.
+Any party that received a broadcast can forward it. A private payload cannot be forwarded, so the
+party that lacks it signs a fresh encryption key, and the others carry its request to the sender and
+the encrypted response back. If the sender does not respond, every party that forwarded the request
+knows that. Time is measured by counting this party's timeouts.
 """
 
 from collections.abc import Iterable, Mapping
@@ -28,7 +29,7 @@ _SIGNATURE: Final = 64
 _KEY: Final = 32
 
 LATE_TIMEOUTS: Final = 2
-"""The number of timeouts that an honest party cannot be late by, if it has all its inputs.
+"""An honest party that has all its inputs is late by fewer timeouts than this.
 
 A party that lacks a message which others received requests it after one timeout and gets it at
 once.
@@ -39,7 +40,7 @@ LATE_TIMEOUTS_FIRST: Final = 4
 
 
 def _signed_bytes(kind: bytes, session: bytes, message: AskAgain | Sealed, data: bytes) -> bytes:
-    """Return the bytes that are signed for a retransmission request or its encrypted answer."""
+    """Return the bytes that are signed for a retransmission request or its response."""
     head = b"%s %d:%s|%d|%d|%d|" % (
         kind,
         len(session),
@@ -52,52 +53,56 @@ def _signed_bytes(kind: bytes, session: bytes, message: AskAgain | Sealed, data:
 
 
 def request_missing(party: PartyInterface, missing: tuple[int, ...]) -> list[Effect]:
-    """Request the missing messages from all peers, with an encryption key for private words."""
+    """Request the missing messages from all peers, with an encryption key for private payloads."""
     state = party.state
-    box = b""
+    encryption_key = b""
     if state.current is not None and state.current.private_length:
         if state.box is None or state.box[0] != state.round:
             key = PrivateKey(party.randomness.octets(_KEY))
             state.box = (state.round, Secret(key))
-        box = bytes(state.box[1].reveal_to("own box").public_key)
+        encryption_key = bytes(state.box[1].reveal_to("this party").public_key)
     effects: list[Effect] = []
     for number in missing:
-        ask = AskAgain(party.session, state.round, number, party.number, box)
-        signature = party.sign(_signed_bytes(b"ask", party.session, ask, b"")) if box else b""
-        signed = msgspec.structs.replace(ask, signature=signature)
+        request = AskAgain(party.session, state.round, number, party.number, encryption_key)
+        signature = (
+            party.sign(_signed_bytes(b"ask", party.session, request, b""))
+            if encryption_key
+            else b""
+        )
+        signed = msgspec.structs.replace(request, signature=signature)
         effects += [Send(peer, signed) for peer in party.parties if peer != party.me]
     return effects
 
 
 def on_ask(party: PartyInterface, peer: NodeId, ask: AskAgain) -> list[Effect]:
-    """Resend the requested message, and forward a request for private words to their sender."""
-    state, asker = party.state, ask.asker
+    """Resend the requested message, and forward a request for a private payload to its sender."""
+    state, requester = party.state, ask.asker
     if ask.session != party.session or ask.round not in state.rounds:
         return []
-    if not (1 <= asker <= party.n and 1 <= ask.sender <= party.n) or asker == party.number:
+    if not (1 <= requester <= party.n and 1 <= ask.sender <= party.n) or requester == party.number:
         return []
-    is_direct = party.parties[asker - 1] == peer
+    is_direct = party.parties[requester - 1] == peer
     if ask.sender == party.number:
-        sent = state.rounds[ask.round].sent.get(asker)
+        sent = state.rounds[ask.round].sent.get(requester)
         if sent is None or is_direct:
             return [Send(peer, sent)] if sent is not None else []
-        is_owed = bool(sent.private) and _is_signed_request(party, ask)
-        return [Send(peer, _encrypt_answer(party, ask, sent))] if is_owed else []
+        must_respond = bool(sent.private) and _is_signed_request(party, ask)
+        return [Send(peer, _encrypt_answer(party, ask, sent))] if must_respond else []
     broadcast = state.rounds[ask.round].said.get(ask.sender)
     if broadcast is None and is_direct:
         # Remember the request and answer it when the message arrives, so that a late sender cannot
         # let some parties advance ahead of others.
-        state.rounds[ask.round].wanted.setdefault(ask.sender, set()).add(asker)
+        state.rounds[ask.round].wanted.setdefault(ask.sender, set()).add(requester)
     if broadcast is None or not is_direct:
         return []
     effects: list[Effect] = [Send(peer, relay(ask.sender, broadcast))]
     is_late = ask.round < state.round - 1
     if is_late or not state.rounds[ask.round].is_private or not _is_signed_request(party, ask):
         return effects
-    waiting = PendingMessage(ask.round, state.tick)
-    known = state.pending.setdefault((asker, ask.sender), waiting)
-    if known.round != ask.round:
-        state.pending[asker, ask.sender] = waiting
+    forwarded = PendingMessage(ask.round, state.tick)
+    existing = state.pending.setdefault((requester, ask.sender), forwarded)
+    if existing.round != ask.round:
+        state.pending[requester, ask.sender] = forwarded
     return [*effects, Send(party.parties[ask.sender - 1], ask)]
 
 
@@ -112,41 +117,41 @@ def _is_signed_request(party: PartyInterface, ask: AskAgain) -> bool:
 
 
 def _encrypt_answer(party: PartyInterface, ask: AskAgain, message: Said) -> Sealed:
-    """Encrypt and sign this party's private words for the party that requested them."""
+    """Encrypt and sign this party's private payload for the party that requested it."""
     try:
         ciphertext = SealedBox(PublicKey(ask.box)).encrypt(
             message.private + message.private_signature
         )
     except CryptoError:
-        ciphertext = b""  # The asker sent an invalid key.
+        ciphertext = b""  # The requester sent an invalid key.
     unsigned = Sealed(party.session, ask.round, party.number, ask.asker, ask.box, ciphertext, b"")
     signature = party.sign(_signed_bytes(b"sealed", party.session, unsigned, ciphertext))
     return msgspec.structs.replace(unsigned, signature=signature)
 
 
 def on_sealed(party: PartyInterface, peer: int, sealed: Sealed) -> list[Effect]:
-    """Forward an encrypted answer to the party that requested it, or decrypt one's own."""
+    """Forward an encrypted response to its requester, or decrypt it if that is this party."""
     state = party.state
     if not _is_by_sender(party, sealed):
         return []
     if sealed.asker != party.number:
-        waiting = state.pending.get((sealed.asker, sealed.sender))
-        if peer != sealed.sender or waiting is None or waiting.round != sealed.round:
+        forwarded = state.pending.get((sealed.asker, sealed.sender))
+        if peer != sealed.sender or forwarded is None or forwarded.round != sealed.round:
             return []
-        waiting.is_done |= state.tick <= waiting.since + 1
-        waiting.until = state.tick if waiting.until < 0 else waiting.until
+        forwarded.is_done |= state.tick <= forwarded.since + 1
+        forwarded.until = state.tick if forwarded.until < 0 else forwarded.until
         return [Send(party.parties[sealed.asker - 1], sealed)]
     if state.box is None or state.is_over or not state.round == state.box[0] == sealed.round:
         return []
-    key = state.box[1].reveal_to("own box")
-    known = state.rounds[state.round].said.get(sealed.sender)
-    if sealed.box != bytes(key.public_key) or known is None:
+    key = state.box[1].reveal_to("this party")
+    broadcast = state.rounds[state.round].said.get(sealed.sender)
+    if sealed.box != bytes(key.public_key) or broadcast is None:
         return []
     private = _decrypt_answer(party, sealed, key)
     if private is None:
-        # Nobody is named: others could verify this only with the key, which stays secret.
+        # No party is blamed: others could verify this only with the key, which stays secret.
         return _abort.fail(party, "a forwarded message could not be decrypted")
-    complete = msgspec.structs.replace(known, private=private[0], private_signature=private[1])
+    complete = msgspec.structs.replace(broadcast, private=private[0], private_signature=private[1])
     return party.on_said(sealed.sender, complete)
 
 
@@ -161,7 +166,7 @@ def _is_by_sender(party: PartyInterface, sealed: Sealed) -> bool:
 def _decrypt_answer(
     party: PartyInterface, sealed: Sealed, key: PrivateKey
 ) -> tuple[bytes, bytes] | None:
-    """Return private words and their signature, or None if the sender did not sign them."""
+    """Return the private payload and its signature, or None if the sender did not sign it."""
     try:
         data = SealedBox(key).decrypt(sealed.inside)
     except (CryptoError, ValueError):
@@ -180,14 +185,14 @@ def find_silent(
 ) -> tuple[int, ...]:
     """Return the parties to blame for the missing messages.
 
-    A party that lacks another's private words of the previous round cannot continue. It is excused,
-    and the other is blamed instead, if the other broadcast in that round, was also asked for those
-    words by this party, and did not answer in time.
+    A party that lacks another's private payload of the previous round cannot continue. It is
+    excused, and the other is blamed instead, if the other broadcast in that round, was also asked
+    for that payload by this party, and did not respond in time.
 
     Parameters
     ----------
     pending
-        The forwarded requests, by asker and sender.
+        The forwarded requests, by requester and sender.
     missing
         The parties whose messages have not arrived.
     senders_by_round
@@ -197,15 +202,15 @@ def find_silent(
     """
     blamed = set()
     for number in missing:
-        owing = {
+        unresponsive = {
             sender
-            for (asker, sender), waiting in pending.items()
-            if asker == number
-            and not waiting.is_done
-            and tick > waiting.since
-            and sender in senders_by_round.get(waiting.round, frozenset())
+            for (requester, sender), request in pending.items()
+            if requester == number
+            and not request.is_done
+            and tick > request.since
+            and sender in senders_by_round.get(request.round, frozenset())
         }
-        blamed |= owing or {number}
+        blamed |= unresponsive or {number}
     return tuple(sorted(blamed))
 
 
@@ -221,19 +226,22 @@ def at_fault(state: PartyState, accuser: int, accused: Iterable[int]) -> set[int
     guilty, is_unclear = set[int](), bool(state.failure or state.alarms)
     for number in accused:
         forwarded = recent.get((accuser, number))
-        is_owing = (
+        is_unresponsive = (
             forwarded is not None and not forwarded.is_done and state.tick > forwarded.since + 1
         )
-        late = {at: state.rounds[at].late[number] for at in rounds}
-        # A party that had to wait for forwarded private words may be late for that reason.
+        timeouts_waited = {
+            round_number: state.rounds[round_number].late[number] for round_number in rounds
+        }
+        # A party that had to wait for a forwarded private payload may be late for that reason.
         is_excused = any(
-            asker == number and (request.until < 0 or request.until > request.since)
-            for (asker, _), request in recent.items()
+            requester == number and (request.until < 0 or request.until > request.since)
+            for (requester, _), request in recent.items()
         )
         is_late = any(
-            count >= (LATE_TIMEOUTS if at else LATE_TIMEOUTS_FIRST) for at, count in late.items()
+            count >= (LATE_TIMEOUTS if round_number else LATE_TIMEOUTS_FIRST)
+            for round_number, count in timeouts_waited.items()
         )
-        if is_owing or (is_late and not is_excused):
+        if is_unresponsive or (is_late and not is_excused):
             guilty.add(number)
-        is_unclear |= is_excused or late.get(0, 0) > 0
+        is_unclear |= is_excused or timeouts_waited.get(0, 0) > 0
     return guilty or (set() if is_unclear else {accuser})

@@ -1,7 +1,7 @@
 """The state machine of one party in one computation [mpc 7].
 
 Every broadcast is signed together with the hash of all earlier ones. A party advances its program
-when it has all messages of a round, asks the others for missing ones, and names a party that stays
+when it has all messages of a round, asks the others for missing ones, and blames a party that stays
 silent. If a check fails, it aborts and sends nothing that depends on a secret
 (:mod:`veilgrid.mpc.party._abort`).
 """
@@ -81,13 +81,13 @@ class Party:
         A unique name of the computation; messages of other sessions are ignored.
     public
         A digest of the public parameters of ``program``, which the parties compare first.
-    patience_ns, patience_count
+    timeout_ns, retry_count
         The timeout before a missing message is requested again, and the number of requests.
-    former
+    previous_keys
         The keys of an earlier session of the same parties. Key agreement is skipped then, and
         ``program`` has to compare its public parameters itself.
     stock
-        Preprocessed comparisons that the last session under these keys left over.
+        Preprocessed comparisons that the last session with these keys left unused.
     """
 
     def __init__(
@@ -141,10 +141,10 @@ class Party:
                 return self._on_submission(submission)
             case TimerFired(name) if name == f"{_ROUND} {self.state.round}":
                 return self._on_timeout()
-            case Received(sender, AskAgain() as ask) if sender in self._numbers:
-                return _relay.on_ask(self, sender, ask)
-            case Received(sender, Sealed() as sealed) if sender in self._numbers:
-                return _relay.on_sealed(self, self._numbers[sender], sealed)
+            case Received(sender, AskAgain() as request) if sender in self._numbers:
+                return _relay.on_ask(self, sender, request)
+            case Received(sender, Sealed() as response) if sender in self._numbers:
+                return _relay.on_sealed(self, self._numbers[sender], response)
             case _:
                 return []
 
@@ -192,14 +192,14 @@ class Party:
 
     def _advance(self, incoming: list[Incoming] | None) -> list[Effect]:
         """Run the program until its next round, and send that round's messages."""
-        state, steps = self.state, self.state.steps
-        invariant(steps is not None and not state.is_over, "only a running party advances")
+        state, coroutine = self.state, self.state.steps
+        invariant(coroutine is not None and not state.is_over, "only a running party advances")
         try:
-            outgoing = next(steps) if incoming is None else steps.send(incoming)  # type: ignore[union-attr,arg-type]
+            outgoing = next(coroutine) if incoming is None else coroutine.send(incoming)  # type: ignore[union-attr,arg-type]
         except StopIteration as stop:
             return self.decide(Finished(stop.value, state.round + 1, state.octets_sent))
-        except CheckFailed as failed:
-            return _abort.fail(self, failed.what, failed.cheaters)
+        except CheckFailed as error:
+            return _abort.fail(self, error.what, error.cheaters)
         except (InputError, RunAborted) as error:
             return self.decide(Aborted(str(error), [], "refused"))
         if state.is_aborted:  # The round was only checked for evidence; no further one follows.
@@ -271,8 +271,8 @@ class Party:
             record = state.rounds[message.round]
         else:
             return []
-        known = record.said.get(author)
-        if known is not None and (known.shared, known.transcript) != (
+        stored = record.said.get(author)
+        if stored is not None and (stored.shared, stored.transcript) != (
             message.shared,
             message.transcript,
         ):
@@ -282,12 +282,15 @@ class Party:
             return _abort.on_equivocation(
                 self, Receipt(message.round, author, digest, message.signature)
             )
-        is_new = known is None or (bool(message.private) and not known.private)
+        is_new = stored is None or (bool(message.private) and not stored.private)
         if not is_new or (digest := self._verify(author, message)) is None:
             return []
         record.said[author], record.fingerprints[author] = message, digest
-        askers = set() if state.is_aborted else record.wanted.pop(author, set()) - {author}
-        relayed = [Send(self.parties[asker - 1], _relay.relay(author, message)) for asker in askers]
+        requesters = set() if state.is_aborted else record.wanted.pop(author, set()) - {author}
+        relayed = [
+            Send(self.parties[requester - 1], _relay.relay(author, message))
+            for requester in requesters
+        ]
         return [*relayed, *self._advance_if_complete()]
 
     def _advance_if_complete(self) -> list[Effect]:
@@ -328,14 +331,14 @@ class Party:
             names = party_names(self.parties, self.silent())
             return self.decide(Aborted("silence in a round", names, "silent"))
         state.retries_left -= 1
-        again = [
+        retransmissions = [
             Send(self.parties[number - 1], message)
             for number, message in record.sent.items()
             if number in missing
         ]
         return [
             *_relay.request_missing(self, missing),
-            *again,
+            *retransmissions,
             SetTimer(f"{_ROUND} {state.round}", self.patience_ns),
         ]
 

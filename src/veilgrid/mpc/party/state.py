@@ -24,18 +24,18 @@ ROUNDS_KEPT: Final = 3
 
 @dataclass(slots=True)
 class PendingMessage:
-    """A request for private words that this party forwarded on behalf of another.
+    """A request for a private payload that this party forwarded on behalf of another.
 
     Attributes
     ----------
     round
-        The round of the requested words.
+        The round of the requested payload.
     since
         This party's count of timeouts when the request first arrived.
     is_done
-        Whether the answer came within two timeouts.
+        Whether the response came within two timeouts.
     until
-        The count of timeouts when the first answer came; -1 if none did.
+        The count of timeouts when the first response came; -1 if none did.
     """
 
     round: int
@@ -59,7 +59,7 @@ class RoundRecord:
     label, is_private
         The purpose of the round, and whether its messages have a private part.
     late
-        For how many timeouts this party waited for each party.
+        The number of timeouts for which this party waited for each party.
     wanted
         By sender: the parties that asked for its message before it arrived here.
     """
@@ -82,7 +82,8 @@ class PartyState:
     steps
         The running program; ``None`` before it starts and after it ends.
     current, to_self
-        The present round without its private words, and those of them that stay at this party.
+        The current round without its private payloads, and the private payload for this party
+        itself.
     rounds, early
         Messages of the latest rounds, and of the next one, by round number.
     head
@@ -90,9 +91,11 @@ class PartyState:
     tick
         The number of timeouts so far.
     box
-        The round and key for private words that other parties forward.
+        The round and the decryption key for private payloads that other parties relay.
+    pending
+        The requests that this party forwarded, by requester and sender.
     is_aborted
-        Whether this party has sent its alarm, after which it sends nothing.
+        Whether this party has sent its alarm (its abort notice), after which it sends nothing.
     failure, culprits
         The check of this party that failed, and the parties that it proved faulty.
     alarms, contradictions

@@ -4,6 +4,9 @@ A *round* here is one whole MPC computation, which the coordinator starts with a
 coordinator is trusted only for liveness: it sees no input and no result, and a member takes part
 only if every exclusion in the call is proved. A gateway submits on behalf of clients, and sends
 exactly what each client would send itself.
+
+Each member ends a round with a signed *verdict*, which gives the digest of its result or accuses
+other parties. Four parties compute in triples, while the fourth is on standby [mpc 12].
 """
 
 from collections.abc import Callable, Mapping, Sequence
@@ -167,7 +170,7 @@ class RoundCoordinator:
         by the presence notices that members have sent since.
     resend_ns
         The time after which a call is resent to members that have not answered.
-    patience_ns
+    timeout_ns
         The timeout for verdicts, which must exceed that of the members. Silent members are given as
         long to come back, but at least ``RETURN_NS``.
     first_number
@@ -210,8 +213,8 @@ class RoundCoordinator:
         for record in records:
             if isinstance(record, Called):
                 self._number, self._last_call = record.call.number, record.call
-                spares = set(range(1, len(terms.parties) + 1)) - set(record.call.members)
-                self._spare = max(spares, default=self._spare)
+                standbys = set(range(1, len(terms.parties) + 1)) - set(record.call.members)
+                self._spare = max(standbys, default=self._spare)
             elif isinstance(record, Present):
                 self._mark_present(record.party_index, record.last)
             else:
@@ -247,7 +250,7 @@ class RoundCoordinator:
             return self._stop("")
         tried = [report for report in self.rounds if report.task == task]
         if tried and tried[-1].kind == "refused":
-            return self._stop("the function refused its input")
+            return self._stop("the function rejected its input")
         if len(tried) >= ATTEMPT_MAX:
             return self._stop(f"no result in {ATTEMPT_MAX} rounds")
         number = max(self._number + 1, self._first_number())
@@ -294,7 +297,7 @@ class RoundCoordinator:
         needed = next(
             (n for n in range(count, len(self.terms.parties) + 1) if self.terms.is_possible(n)), 3
         )
-        return f"{count} parties are left, {needed} are needed for the agreed least degree"
+        return f"{count} parties are left, {needed} are needed for the agreed minimum degree"
 
     def _on_resend_timer(self, call: Call) -> list[Effect]:
         """Resend the call to members that have not answered; conclude after the timeout."""
@@ -306,8 +309,12 @@ class RoundCoordinator:
             for party_index in range(1, len(self.terms.parties) + 1)
             if party_index not in self._verdicts
         ]
-        again: list[Effect] = [Send(name, call) for name in self._gateways]
-        return [*again, *self._send_call(call, waiting), SetTimer(_RESEND_TIMER, self._resend_ns)]
+        to_gateways: list[Effect] = [Send(name, call) for name in self._gateways]
+        return [
+            *to_gateways,
+            *self._send_call(call, waiting),
+            SetTimer(_RESEND_TIMER, self._resend_ns),
+        ]
 
     def _on_wait(self) -> list[Effect]:
         """Wait for members that were silent to come back."""
@@ -349,8 +356,8 @@ class RoundCoordinator:
         if verdict.session != self.terms.session(call.number, call.members, call.degree):
             return []
         is_own = self.terms.parties[verdict.party_index - 1] == sender
-        known = set(verdict.culprits) <= set(call.members)
-        if not is_own or not known or verdict.party_index in self._verdicts:
+        are_culprits_members = set(verdict.culprits) <= set(call.members)
+        if not is_own or not are_culprits_members or verdict.party_index in self._verdicts:
             return []
         if not is_signed(verdict, self._keys[sender]):
             return []
@@ -370,11 +377,11 @@ class RoundCoordinator:
         exclusion = Exclusion(call.number, call.members, call.degree, verdicts)  # type: ignore[union-attr]
         faulty, cheated = faults(exclusion)
         is_complete = set(self._verdicts) | faulty >= set(call.members)  # type: ignore[union-attr]
-        # Once two of a triple have aborted there can be no result, and no proof is needed.
-        is_lost = (
+        # Once two parties of a triple have aborted there can be no result, and no proof is needed.
+        is_hopeless = (
             self.terms.uses_triples and sum(verdict.kind in _ABORTS for verdict in verdicts) > 1
         )
-        if not (is_last or is_complete or is_lost):
+        if not (is_last or is_complete or is_hopeless):
             return []
         if not faulty:
             return self._report_round("unclear", b"", set(), None)

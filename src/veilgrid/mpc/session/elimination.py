@@ -2,7 +2,7 @@
 
 With degree 1, any three parties can run a computation with security with abort. At most one party
 is corrupt, so one of the four triples is honest, and trying them in turn yields a result. The party
-that sits an attempt out is called the *spare*. Parties are numbered from 1.
+that does not take part in an attempt is the *standby*. Parties are numbered from 1.
 """
 
 from collections.abc import Collection
@@ -18,21 +18,21 @@ def is_used(party_count: int, degree: int) -> bool:
 
 
 def triple_without(spare: int) -> tuple[int, ...]:
-    """Return the parties that compute while ``spare`` sits out."""
+    """Return the parties that compute while the fourth is on standby."""
     return tuple(party for party in range(1, PARTY_COUNT + 1) if party != spare)
 
 
 def next_spare(failed: Collection[int], accused: int | None = None) -> int:
-    """Choose the spare of the next attempt.
+    """Choose the standby of the next attempt.
 
-    ``failed`` holds the spares of the attempts that failed since the rotation last began, at least
-    one and at most three. No triple is tried twice in a rotation, so an accusation, which may be
-    false, only changes the order.
+    ``failed`` holds the standbys of the attempts that failed since the rotation last began, at
+    least one and at most three. No triple is tried twice in a rotation, so an accusation, which may
+    be false, only changes the order.
     """
     untried = [party for party in range(PARTY_COUNT, 0, -1) if party not in failed]
     return accused if accused in untried else untried[0]
 
 
 def after_failure(failed: tuple[int, ...], spare: int) -> tuple[int, ...]:
-    """Add a spare to the failed ones; after all four, a new rotation begins with it."""
+    """Add a standby to the failed ones; after all four, a new rotation begins with it."""
     return (*failed, spare) if len(failed) < PARTY_COUNT - 1 else (spare,)

@@ -2,8 +2,9 @@
 
 A coordinator starts each computation, called a *round*, with a numbered call. The journal ensures
 that a member enters a round number at most once, even across restarts. It enters only if signed
-verdicts of earlier rounds prove every excluded party faulty. Shares cannot be reused, so clients
-submit their inputs again in each round.
+verdicts of earlier rounds prove every excluded party faulty. A *verdict* is a member's statement of
+how a round ended. Shares cannot be reused, so clients submit their inputs again in each round; the
+*intake* is the phase in which they arrive.
 """
 
 import hashlib
@@ -28,7 +29,7 @@ from veilgrid.machine import (
 )
 from veilgrid.mpc.inputs.client import Enrolled, Mailbox
 from veilgrid.mpc.messages import Aborted, Finished, Relay, Said, Submission
-from veilgrid.mpc.messages import Message as Inner
+from veilgrid.mpc.messages import Message as PartyMessage
 from veilgrid.mpc.party.party import Party
 from veilgrid.mpc.party.state import Program
 from veilgrid.mpc.session.messages import (
@@ -67,13 +68,13 @@ class CommitteeMember:
         Returns the program of a round, given the mailbox with the clients' submissions.
     clients
         The clients that may submit, with their keys and input sizes.
-    box_key
+    decryption_key
         This member's decryption key for clients' submissions.
     gateways
         The nodes that may declare a client missing; by default the coordinator's.
     records
         The journal records, oldest first.
-    intake_ns, patience_ns, patience_count
+    intake_ns, timeout_ns, retry_count
         See :class:`~veilgrid.mpc.party.party.Party`.
     mailbox_of
         Creates the mailbox of a round; large batches of clients use a subclass.
@@ -125,8 +126,8 @@ class CommitteeMember:
         """Advance by one event. All branching on event kind happens here."""
         match event:
             # Nearly all events are of this kind, so it is tested first.
-            case Received(_, Said() as said):
-                return self._on_inner(event, said)
+            case Received(_, Said() as message):
+                return self._on_inner(event, message)
             case TimerFired(name) if name == START:
                 return self._on_start()
             case TimerFired(name):
@@ -140,7 +141,7 @@ class CommitteeMember:
                 return self._on_left(verdict)
             case Received(sender, Close(committee)) if sender == self._coordinator:
                 return self._on_close(committee)
-            case Received(_, message) if isinstance(message, Inner):
+            case Received(_, message) if isinstance(message, PartyMessage):
                 return self._on_inner(event, message)
             case _:
                 return []
@@ -165,7 +166,7 @@ class CommitteeMember:
 
     def _on_call(self, call: Call) -> list[Effect]:
         key = self._keys[self._coordinator]
-        reason, proven = refusal(call, self.terms, key, self._keys)
+        reason, proven_cheaters = refusal(call, self.terms, key, self._keys)
         last = self.last.number if self.last is not None else 0
         if reason or self._proven & set(call.members):
             return []
@@ -176,7 +177,7 @@ class CommitteeMember:
         if self.party_index not in call.members:
             # Answer even if this member missed the earlier call; otherwise it would stay excluded.
             return [Send(self._coordinator, Present(self.party_index, call.number))]
-        return self._enter(call, proven)
+        return self._enter(call, proven_cheaters)
 
     def _enter(self, call: Call, proven: set[int]) -> list[Effect]:
         """Join a round, and persist that before sending anything in it."""
@@ -245,17 +246,17 @@ class CommitteeMember:
         missing = self._missing.get(session, set())
         if len(mailbox.received) + len(missing) < len(self._clients):
             return []
-        settled = set(mailbox.received) | missing
-        if not settled >= set(self._clients):
+        accounted_for = set(mailbox.received) | missing
+        if not accounted_for >= set(self._clients):
             return []
         return self._step(session, TimerFired("intake"))
 
     def _on_timer(self, name: str) -> list[Effect]:
-        number, _, inner = name.partition(":")
+        number, _, party_timer = name.partition(":")
         for session, party in self.parties.items():
             if self.last is not None and session == self.last.session:
                 is_current = number == str(self.last.number)
-                return self._step(session, TimerFired(inner)) if is_current and party else []
+                return self._step(session, TimerFired(party_timer)) if is_current and party else []
         return []
 
     def _step(self, session: bytes, event: Event) -> list[Effect]:

@@ -1,6 +1,8 @@
 """Messages and journal records of a committee's rounds, and the validation of calls [mpc 11].
 
-This module also holds the rule by which signed verdicts prove a party faulty.
+A *round* is one whole MPC computation. The coordinator starts it with a signed *call*, and each
+member ends it with a signed *verdict*. This module also holds the rule by which verdicts prove a
+party faulty.
 """
 
 import hashlib
@@ -12,7 +14,7 @@ from typing import Any, Final
 import msgspec
 
 from veilgrid.machine import NodeId
-from veilgrid.mpc.messages import Message as Inner
+from veilgrid.mpc.messages import Message as PartyMessage
 from veilgrid.mpc.session import elimination, threshold
 from veilgrid.signature import Signs, verify
 
@@ -104,7 +106,7 @@ class Close(msgspec.Struct, frozen=True, tag=True):
     committee: bytes
 
 
-Message = Inner | Call | RoundVerdict | Sent | Present | Close
+Message = PartyMessage | Call | RoundVerdict | Sent | Present | Close
 
 
 class Entered(msgspec.Struct, frozen=True, tag=True):
@@ -298,20 +300,20 @@ def refusal(
     if call.degree != terms.degree_of(len(members)):
         return "not the degree that was agreed on", set()
     excludable: set[int] = set()
-    proven: set[int] = set()
+    proven_cheaters: set[int] = set()
     for exclusion in call.exclusions:
         if not set(exclusion.members) <= everyone or exclusion.number >= call.number:
-            return "a reason for leaving somebody out does not stand", set()
+            return "the evidence for an exclusion is invalid", set()
         if exclusion.degree != terms.degree_of(len(exclusion.members)):
-            return "a reason for leaving somebody out does not stand", set()
+            return "the evidence for an exclusion is invalid", set()
         if not is_genuine(exclusion, terms, keys):
-            return "a reason for leaving somebody out does not stand", set()
+            return "the evidence for an exclusion is invalid", set()
         faulty, cheated = faults(exclusion)
         excludable |= cheated if has_expired(exclusion.number, call.number) else faulty
-        proven |= cheated
+        proven_cheaters |= cheated
     # Any three of four parties are secure with degree 1, so the choice needs no proof.
     if not terms.uses_triples and not everyone - members <= excludable:
-        return "somebody is left out without a reason", set()
-    if proven & members:
-        return "somebody who cheated takes part", set()
-    return "", proven
+        return "a party is excluded without evidence", set()
+    if proven_cheaters & members:
+        return "a party that cheated takes part", set()
+    return "", proven_cheaters

@@ -1,4 +1,7 @@
-"""Run one MPC computation with all its parties and clients, in memory or as processes."""
+"""Run one MPC computation with all its parties and clients, in memory or as processes.
+
+A *round* here is one attempt at the whole computation, which a coordinator starts [mpc 11].
+"""
 
 import hashlib
 import time
@@ -52,6 +55,7 @@ class Committee:
     Attributes
     ----------
     count : 3..7
+        The number of parties.
     degree
         The number of parties that may collude without learning anything.
     session
@@ -147,7 +151,15 @@ class SecureResult:
 
 
 class Timing(msgspec.Struct, frozen=True):
-    """The timeouts of the members, from which that of the coordinator follows."""
+    """The timeouts of the members, from which that of the coordinator follows.
+
+    Attributes
+    ----------
+    intake_ns
+        How long a member waits for the clients' submissions.
+    patience_ns, patience_count
+        The timeout before a missing message is requested again, and the number of requests.
+    """
 
     intake_ns: int = 5_000_000_000
     patience_ns: int = 10_000_000_000
@@ -322,7 +334,7 @@ class SimulatedClients:
 
     def __call__(self, call: Call, session: bytes) -> list[Submission]:
         """Return the clients' submissions, with fresh shares for each round."""
-        began, submissions = time.perf_counter(), []
+        started_s, submissions = time.perf_counter(), []
         for client, numbers in self.inputs.items():
             if numbers is not None:
                 submission, self.seeds[client] = submit_with_seeds(
@@ -335,7 +347,7 @@ class SimulatedClients:
                     randomness=self.randomness,
                 )
                 submissions.append(submission)
-        self.seconds += time.perf_counter() - began
+        self.seconds += time.perf_counter() - started_s
         return submissions
 
 
@@ -355,13 +367,13 @@ def _build_machines(
 
     random_bytes = committee.randomness.octets
     terms, master = _terms(committee), random_bytes(32)
-    boxes = [PrivateKey(random_bytes(32)) for _ in committee.names]
+    private_keys = [PrivateKey(random_bytes(32)) for _ in committee.names]
     signers = {name: Signer(Secret(random_bytes(32))) for name in (*committee.names, COORDINATOR)}
     keys = {name: signer.verify_key for name, signer in signers.items()}
     clients = _enrolled(master, names)
-    public = [bytes(box.public_key) for box in boxes]
+    public_keys = [bytes(private_key.public_key) for private_key in private_keys]
     simulated = SimulatedClients(
-        master, {name: inputs.get(name) for name in names}, public, committee.randomness
+        master, {name: inputs.get(name) for name in names}, public_keys, committee.randomness
     )
     factory = task.mailboxes()
 
@@ -378,7 +390,7 @@ def _build_machines(
             COORDINATOR,
             task,
             clients=clients,
-            box_key=Secret(bytes(box)),
+            box_key=Secret(bytes(private_key)),
             signer=signers[name],
             verify_keys=keys,
             randomness=committee.randomness,
@@ -387,7 +399,7 @@ def _build_machines(
             patience_count=timeouts.patience_count,
             mailbox_of=mailbox_of,
         )
-        for name, box in zip(committee.names, boxes, strict=True)
+        for name, private_key in zip(committee.names, private_keys, strict=True)
     }
     machines[COORDINATOR] = RoundCoordinator(
         COORDINATOR,
@@ -440,9 +452,9 @@ def build_member(
     warm_up()
     function = load_name(arguments.task)
     hints = [hint for name, hint in typing.get_type_hints(function).items() if name != "return"]
-    question = msgspec.msgpack.decode(arguments.question, type=hints[0])
+    query = msgspec.msgpack.decode(arguments.question, type=hints[0])
     clients = {name: Enrolled(key) for name, key in arguments.clients.items()}
-    task = NamedProgram(function, question, load_name(arguments.mailbox))
+    task = NamedProgram(function, query, load_name(arguments.mailbox))
     return CommitteeMember(
         me,
         arguments.terms,
@@ -503,9 +515,9 @@ def round_specs(
 
     random_bytes, terms = committee.randomness.octets, _terms(committee)
     master = random_bytes(32)
-    boxes = [PrivateKey(random_bytes(32)) for _ in committee.names]
+    private_keys = [PrivateKey(random_bytes(32)) for _ in committee.names]
     clients = {name: enrolled.verify_key for name, enrolled in _enrolled(master, names).items()}
-    question = msgspec.Raw(msgspec.msgpack.encode(task.question))
+    query = msgspec.Raw(msgspec.msgpack.encode(task.question))
     name = _path(task.function)
     mailbox = _path(task.mailbox_of)
     specs = [
@@ -515,10 +527,10 @@ def round_specs(
             messages="veilgrid.mpc.session.messages:Message",
             records="veilgrid.mpc.session.messages:Record",
             arguments=MemberArguments(
-                terms, name, question, clients, bytes(box), timeouts, mailbox
+                terms, name, query, clients, bytes(private_key), timeouts, mailbox
             ),
         )
-        for party, box in zip(committee.names, boxes, strict=True)
+        for party, private_key in zip(committee.names, private_keys, strict=True)
     ]
     client_inputs = {client: inputs.get(client) for client in names}
     encoded = {
@@ -527,14 +539,14 @@ def round_specs(
         else np.asarray(value() if callable(value) else value, np.int64).tobytes()
         for client, value in client_inputs.items()
     }
-    public = [bytes(box.public_key) for box in boxes]
+    public_keys = [bytes(private_key.public_key) for private_key in private_keys]
     coordinator = ProcessSpec(
         node=COORDINATOR,
         role="coordinator",
         factory="veilgrid.mpc.session.run_local:build_coordinator",
         messages="veilgrid.mpc.session.messages:Message",
         records="veilgrid.mpc.session.run_local:RoundCoordinatorRecord",
-        arguments=RoundCoordinatorArguments(terms, master, encoded, public, timeouts),
+        arguments=RoundCoordinatorArguments(terms, master, encoded, public_keys, timeouts),
     )
     return [*specs, coordinator]
 
@@ -548,7 +560,7 @@ def _run_processes(
     timeout_s: float,
 ) -> SecureResult:
     if committee.randomness.is_deterministic:
-        problem = "a run with a seed replays in one process only: processes draw from the system"
+        problem = "a seeded run needs a single process; separate processes use system randomness"
         raise InputError([Finding("--seed", problem, "leave out --seed or --processes")])
     specs = round_specs(committee, names, inputs, task, timeouts)
     parties = [spec.node for spec in specs if spec.node != COORDINATOR]

@@ -79,11 +79,11 @@ def bulk_round(
     """
     gateways = gateways_of(len(names), layout.size)
 
-    def encoded(rows: Integers) -> Integers:
+    def encode_rows(rows: Integers) -> Integers:
         told(f"{rows[0]:,} of {len(names):,} inputs shared")
         return (inputs(rows) if callable(inputs) else inputs[rows]).reshape(-1)
 
-    def steps(mailbox: Any, mpc: Engine) -> Steps[dict[str, Any]]:
+    def run_program(mailbox: Any, mpc: Engine) -> Steps[dict[str, Any]]:
         batch = yield from bulk_intake(mpc, mailbox, count_min)
         return {"answer": (yield from program(mpc, batch)), "flags": batch.flags}
 
@@ -91,8 +91,8 @@ def bulk_round(
     run = secure_round(
         Committee.fresh(PARTY_COUNT, DEGREE, purpose, seed),
         list(gateways),
-        {name: partial(encoded, rows) for name, rows in gateways.items()},
-        NamedProgram(lambda _, mailbox: partial(steps, mailbox), None, lambda _: mailbox_of),
+        {name: partial(encode_rows, rows) for name, rows in gateways.items()},
+        NamedProgram(lambda _, mailbox: partial(run_program, mailbox), None, lambda _: mailbox_of),
         told=told,
     )
     pads = np.zeros((len(names), 2), np.uint64)

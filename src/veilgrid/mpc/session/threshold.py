@@ -68,7 +68,7 @@ def check(
             )
         )
     elif multiplies and degree > largest:
-        subject = "validated inputs" if function in LINEAR else function
+        subject = "validated inputs" if function in LINEAR else f"the squares of {function}"
         findings.append(
             Finding(
                 where("degree"),

@@ -44,8 +44,9 @@ class Workload(msgspec.Struct, frozen=True):
     degree
         The degree of the sharing.
     is_continued
-        Whether the computation reuses the keys of a preceding session, as the tasks of a sealed day
-        do. That session only agrees on keys, and has its own outcome.
+        Whether the computation reuses the keys of a preceding session, as the consecutive
+        computations of the ``sealed`` scheme do. That session only agrees on keys, and has its own
+        outcome.
     """
 
     kind: str
@@ -117,12 +118,12 @@ def _weighted_sum(mpc: Engine, x: Shares, _: Shares) -> Steps[list[str]]:
 
 
 def _broadcasting(words: int) -> Callable[[Engine, Shares, Shares], Steps[list[str]]]:
-    def steps(_: Engine, x: Shares, __: Shares) -> Steps[list[str]]:
+    def program(_: Engine, x: Shares, __: Shares) -> Steps[list[str]]:
         for _round in range(len(x)):
             yield Round(np.zeros(words, np.uint64))
         return []
 
-    return steps
+    return program
 
 
 KINDS: Final[Mapping[str, Callable[[Engine, Shares, Shares], Steps[list[str]]]]] = {
@@ -158,7 +159,7 @@ def warm_up() -> None:
     del touched
     keys = derive_keys(3, 1, b"warm")
 
-    def everything(mpc: Engine) -> Steps[None]:
+    def use_all_kernels(mpc: Engine) -> Steps[None]:
         x = mpc.constant([5, -3, 2])
         yield from is_negative(mpc, x)
         yield from truncate(mpc, x, 2)
@@ -168,7 +169,7 @@ def warm_up() -> None:
         yield from mpc.open(product.sum())
 
     engines = [Engine(keyring_of(i, 3, 1, keys, b""), lambda: bytes(32)) for i in (1, 2, 3)]
-    lockstep([everything(engine) for engine in engines])
+    lockstep([use_all_kernels(engine) for engine in engines])
     shares, index = shares_of(np.arange(3), 1, 1), np.zeros(3, np.int64)
     subset_sums(shares, np.ones((1, 3), np.uint8))
     sums_by_index(shares, index, 1)
