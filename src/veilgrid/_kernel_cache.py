@@ -10,16 +10,16 @@ from pathlib import Path
 
 
 def choose() -> None:
-    """Name a folder of one's own for kernels, where numba's usual ones cannot be written."""
+    """Set ``NUMBA_CACHE_DIR`` to a private folder if numba's default folders are not writable."""
     if "NUMBA_CACHE_DIR" in os.environ:
         return
-    home = os.environ.get("XDG_CACHE_HOME") or os.path.expanduser("~/.cache")  # noqa: PTH111
-    if not (is_writable(Path(__file__).parent / "__pycache__") or is_writable(Path(home))):
+    user_cache = os.environ.get("XDG_CACHE_HOME") or os.path.expanduser("~/.cache")  # noqa: PTH111
+    if not (is_writable(Path(__file__).parent / "__pycache__") or is_writable(Path(user_cache))):
         os.environ["NUMBA_CACHE_DIR"] = str(own_folder())
 
 
 def is_writable(folder: Path) -> bool:
-    """Whether files can be made in a folder, or the folder itself."""
+    """Return whether files can be created in a folder, which may have to be created first."""
     while not folder.exists() and folder != folder.parent:
         folder = folder.parent
     return os.access(folder, os.W_OK)
@@ -28,7 +28,8 @@ def is_writable(folder: Path) -> bool:
 def own_folder() -> Path:
     """Return a temporary folder that only this user can write.
 
-    Kernels are code: one that others could have made beforehand is not taken.
+    Cached kernels are executable code, so a folder that another user could have prepared is not
+    used.
     """
     import tempfile
 

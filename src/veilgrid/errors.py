@@ -13,7 +13,7 @@
     |- TransportError            4
     |  |- Unreachable
     |  |- HandshakeFailed
-    |  |  `- OtherRun
+    |  |  `- RunMismatch
     |  `- FrameTooLarge
     |- JournalCorrupt            4
     |- SolverFailed              1   a solver failed
@@ -59,7 +59,7 @@ class InputError(VeilgridError):
 
     def __init__(self, findings: Iterable[Finding]) -> None:
         self.findings = tuple(findings)
-        invariant(len(self.findings) > 0, "an input error names at least one finding")
+        invariant(len(self.findings) > 0, "an input error lists at least one problem")
         count = len(self.findings)
         head = f"{count} problem{'s' if count > 1 else ''} in the input"
         super().__init__("\n".join([head, *(f"  - {finding}" for finding in self.findings)]))
@@ -116,7 +116,7 @@ class JournalCorrupt(VeilgridError):
 
 
 class SolverFailed(VeilgridError):
-    """A numerical back-end ended with neither a solution nor an outcome."""
+    """A numerical back-end ended with neither a solution nor a status such as infeasible."""
 
     def __init__(self, backend: str, status: str) -> None:
         self.backend, self.status = backend, status
@@ -140,7 +140,7 @@ class InvariantError(AssertionError):
 def invariant(condition: bool, claim: str) -> None:
     """Raise :class:`InvariantError` unless ``condition``; survives ``python -O``.
 
-    ``claim`` states positively what must hold.
+    ``description`` states positively what must hold.
     """
     if not condition:
         raise InvariantError(f"violated: {claim}")

@@ -1,10 +1,10 @@
 """Numerical kernels that are compiled only when the work justifies it.
 
 Compiling a kernel takes seconds, and even loading numba and a cached kernel takes longer than the
-interpreter needs for a small day. A kernel therefore runs as plain Python until a call is large or
-there have been many. Both paths perform the same IEEE operations in the same order, so they return
-the same bits. To keep it so, a kernel uses no ``fastmath``, no BLAS and no floating-point reduction
-from numpy.
+interpreter needs for a small scenario. A kernel therefore runs as plain Python until a call is
+large or there have been many. Both paths perform the same IEEE operations in the same order, so
+they return the same bits. To keep it so, a kernel uses no ``fastmath``, no BLAS and no
+floating-point reduction from numpy.
 """
 
 from collections.abc import Callable, Iterator, Sequence

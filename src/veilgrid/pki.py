@@ -3,7 +3,7 @@
 A deployment has one certificate authority. Every process holds an ECDSA P-256 key and a
 certificate whose only subject alternative name is ``veilgrid://<role>/<node>`` [runtime 3]. A
 process that is given an ed25519 key for signatures has its public half in a second name,
-``veilgrid-key:<hex>``, so that the authority vouches for it as well.
+``veilgrid-key:<hex>``, so that the authority certifies it as well.
 """
 
 from __future__ import annotations
@@ -113,7 +113,7 @@ class Credentials:
         """
         password = self.password.reveal_to("key file") if self.password else b""
         try:
-            if context.verify_mode != ssl.CERT_NONE:  # Else it would only lengthen each handshake.
+            if context.verify_mode != ssl.CERT_NONE:  # Otherwise the CA only enlarges handshakes.
                 context.load_verify_locations(str(self.authority))
             _load_pair(context, self.certificate, self.key, password)
         except (OSError, ssl.SSLError) as error:
@@ -165,7 +165,7 @@ def identity_of(certificate: Mapping[str, Any] | None) -> Identity:
     Raises
     ------
     HandshakeFailed
-        The certificate names no node of veilgrid.
+        The certificate does not name a veilgrid node.
     """
     uris = [value for kind, value in (certificate or {}).get("subjectAltName", ()) if kind == "URI"]
     names = [uri.removeprefix(_URI) for uri in uris if uri.startswith(_URI)]
@@ -280,7 +280,7 @@ class Authority:
         node, role
             The identity in the certificate.
         verify_key : 32 bytes, or empty
-            Public ed25519 key to vouch for.
+            The public Ed25519 key to certify.
         valid_days
             The lifetime. It is backdated by a day, for peers whose clocks are behind.
         password
@@ -310,7 +310,7 @@ class Authority:
         verify_key: bytes,
         valid_days: float = VALID_DAYS,
     ) -> bytes:
-        """Return a certificate in PEM for a key that its owner made; see :func:`request_for`.
+        """Return a certificate in PEM for a request from :func:`request_for`.
 
         Raises
         ------

@@ -23,7 +23,7 @@ class Secret(Generic[T]):
     def reveal_to(self, receiver: object) -> T:
         """Return the value; ``receiver`` documents who will see it, and is not enforced."""
         if receiver is None:
-            raise ValueError("name the receiver of a secret")
+            raise ValueError("the receiver of a secret must be given")
         return self._value
 
     def __repr__(self) -> str:

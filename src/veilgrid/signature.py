@@ -42,7 +42,7 @@ def canonical(domain: str, payload: bytes) -> bytes:
 @lru_cache(maxsize=256)
 def _domain_prefix(domain: str) -> bytes:
     name = domain.encode()
-    invariant(0 < len(name) < 256, "a domain has between 1 and 255 octets")
+    invariant(0 < len(name) < 256, "a domain is 1 to 255 bytes long")
     return _PREFIX + len(name).to_bytes(2, "big") + name
 
 

@@ -1,4 +1,4 @@
-"""Certificates and keys."""
+"""TLS certificates, their keys and the certificate authority."""
 
 import ssl
 from pathlib import Path

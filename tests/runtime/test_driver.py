@@ -1,4 +1,4 @@
-"""The driver: effects in order, nothing leaves before it is durable, errors end the process."""
+"""The driver executes effects in order, persists before it sends, and exits on errors."""
 
 import asyncio
 import selectors
@@ -37,7 +37,7 @@ RECEIPT = (bytes(16), 1)
 
 
 class Wire:
-    """A network that writes down what the driver asks of it."""
+    """A transport that records the driver's calls."""
 
     def __init__(self, look: Callable[[], Any] = lambda: None) -> None:
         self.after_reading: Callable[[], None] = lambda: None
@@ -73,7 +73,7 @@ class Scripted:
 
 
 class JumpingSelector(selectors.DefaultSelector):
-    """Waits for nothing: when nobody is ready, virtual time jumps to the next timer."""
+    """A selector that never blocks: if nothing is ready, virtual time jumps to the next timer."""
 
     now = 0.0
 
@@ -115,7 +115,7 @@ def test_effects_are_carried_out_in_order_and_then_the_message_is_acknowledged()
 
 
 def test_nothing_leaves_before_the_record_before_it_is_on_disk(tmp_path: Path) -> None:
-    """A vote that is sent and then forgotten in a crash is a second vote."""
+    """A node that sends a vote and loses it in a crash could vote a second time."""
     path = tmp_path / "journal"
 
     async def main() -> None:
@@ -304,7 +304,7 @@ def test_a_bug_ends_the_process_with_70_and_a_known_error_with_its_code(
 
 
 def test_a_bug_does_not_print_the_values_involved(capsys: pytest.CaptureFixture[str]) -> None:
-    """Texts of foreign exceptions quote values; a share in a log is a share given away."""
+    """Messages of third-party exceptions quote values, and could leak a share to the log."""
 
     def kernel(text: str) -> int:
         return int(text)
@@ -375,7 +375,7 @@ def test_machines_in_one_process_wait_for_time_only_when_nothing_else_is_left() 
 
 
 def test_starting_a_node_does_not_load_what_only_others_need() -> None:
-    """The start of a process is paid for by everybody who waits for a command."""
+    """Unnecessary imports would delay the start of every process."""
     code = (
         "import sys, veilgrid.runtime.supervisor.child\n"
         "print([m for m in ('numpy', 'numba', 'cryptography', 'nacl', 'click') "

@@ -1,4 +1,4 @@
-"""The same function on many pieces: side by side as one after the other, and nobody is lost."""
+"""Parallel workers give the same results as a sequential run, and no item is lost."""
 
 import os
 import signal
@@ -12,7 +12,7 @@ from veilgrid.runtime.pool import WAIT_VARIABLE, Workers, check_workers, each
 
 
 def squared(number: int) -> int:
-    """Square a number; three is refused, and the process of four ends each time."""
+    """Square a number; 3 raises an error, and 4 always kills its process."""
     if number == 3:
         raise InputError([Finding("three", "is refused")])
     if number == 4:
@@ -21,7 +21,7 @@ def squared(number: int) -> int:
 
 
 def killed_once(mark: str) -> str:
-    """End the own process at the first try only."""
+    """Kill this process, but only on the first attempt."""
     path = Path(mark)
     if not path.exists():
         path.write_text("begun", encoding="utf-8")
@@ -69,7 +69,7 @@ def test_a_cluster_gives_the_same_and_survives_the_loss_of_a_worker() -> None:
 
 
 def slowly(number: int) -> tuple[int, int]:
-    """Return the square and whose process made it."""
+    """Return the square and the id of the process that computed it."""
     result = squared(number)
     time.sleep(0.05)
     return result, os.getpid()

@@ -1,4 +1,4 @@
-"""The journal: a promise that was kept on disk is found again, and damage is told from a tear."""
+"""The journal recovers all durable records, and distinguishes corruption from torn writes."""
 
 import os
 import resource
@@ -54,7 +54,7 @@ sizes = st.lists(st.integers(1, 4), min_size=1, max_size=5)
 def test_a_journal_cut_anywhere_holds_exactly_the_whole_blocks_before_the_cut(
     path: Path, block_sizes: list[int], key: Secret[bytes] | None, data: st.DataObject
 ) -> None:
-    """A power cut loses at most what nobody was told about."""
+    """A power cut loses only records that were never acknowledged."""
     blocks = written(path, block_sizes, key)
     whole = path.read_bytes()
     cut = data.draw(st.integers(0, len(whole)))
@@ -72,7 +72,7 @@ def test_a_journal_cut_anywhere_holds_exactly_the_whole_blocks_before_the_cut(
 def test_a_changed_octet_is_never_taken_for_a_record(
     path: Path, block_sizes: list[int], key: Secret[bytes] | None, data: st.DataObject
 ) -> None:
-    """Damage before the last block is reported; in the last block it looks like a tear."""
+    """Damage before the last block is reported; in the last block it looks like a torn write."""
     blocks = written(path, block_sizes, key)
     octets = bytearray(path.read_bytes())
     place = data.draw(st.integers(40, len(octets) - 1))
@@ -100,7 +100,7 @@ def test_a_journal_whose_middle_is_damaged_is_refused_and_left_as_it_is(path: Pa
 def test_blocks_cannot_be_dropped_exchanged_or_taken_from_another_journal(
     path: Path, tmp_path: Path
 ) -> None:
-    """Somebody who can write the disk but has no key must not rewrite history unnoticed."""
+    """An attacker with write access but no key must not alter the records undetected."""
     written(path, [1, 1, 1], KEY)
     data = path.read_bytes()
     length = (len(data) - 40) // 3
@@ -118,7 +118,7 @@ def test_blocks_cannot_be_dropped_exchanged_or_taken_from_another_journal(
 def test_a_block_of_another_history_of_the_same_journal_does_not_fit(
     path: Path, key: Secret[bytes] | None
 ) -> None:
-    """A torn and rewritten tail leaves two valid blocks for one place; only one has a follower."""
+    """A rewritten tail gives two valid blocks for one position; the next block fits only one."""
     written(path, [1], key)
     begin = path.read_bytes()
 
@@ -179,7 +179,7 @@ def test_a_compacted_journal_holds_the_new_records_and_goes_on(tmp_path: Path) -
 
 
 def test_a_journal_holds_nothing_more_of_erased_kinds(tmp_path: Path) -> None:
-    """Not even the key's holder can read them, so the secrets of a day end with it."""
+    """Not even the key's holder can read them, so a day's secrets do not outlive it."""
     path, codec = tmp_path / "j", Codec(Add | Vote)
     journal = Journal.open(path, codec)
     for record in (Add(1, 1), Vote(77, 2**40 + 7), Add(2, 2)):
@@ -208,7 +208,7 @@ def test_records_of_another_kind_are_refused(tmp_path: Path) -> None:
 
 @contextmanager
 def small_disk() -> Iterator[None]:
-    """Let no file grow beyond 4096 octets; only inside, for the test's own report is a file too."""
+    """Limit files to 4096 bytes, but only temporarily, because pytest writes files too."""
     soft, hard = resource.getrlimit(resource.RLIMIT_FSIZE)
     resource.setrlimit(resource.RLIMIT_FSIZE, (4096, hard))
     try:
@@ -218,7 +218,7 @@ def small_disk() -> Iterator[None]:
 
 
 def test_a_full_disk_ends_the_journal_and_what_was_durable_stays(tmp_path: Path) -> None:
-    """Going on after a failed write would promise what is not there."""
+    """Continuing after a failed write would acknowledge records that are not durable."""
     journal, number = Journal.open(tmp_path / "j", CODEC), 0
 
     def fill() -> None:
@@ -239,7 +239,7 @@ def test_a_full_disk_ends_the_journal_and_what_was_durable_stays(tmp_path: Path)
 class Platter:
     """A disk that keeps only the pages which a successful sync has written.
 
-    After a failed one the system forgets that they are not there, as Linux does.
+    After a failed sync, unwritten pages are marked as clean, as on Linux.
     """
 
     def __init__(self, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -271,7 +271,7 @@ class Platter:
 def test_records_read_after_a_restart_survive_a_power_cut(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, end: str
 ) -> None:
-    """The cache shows more than the disk has; who trusts it votes twice after the cut."""
+    """A node that trusted unsynced data in the page cache could vote twice after a power cut."""
     path, platter = tmp_path / "j", Platter(monkeypatch)
     journal = Journal.open(path, CODEC, KEY)
     journal.append(Add(1, 1))
@@ -287,7 +287,7 @@ def test_records_read_after_a_restart_survive_a_power_cut(
     journal.close()
     later = Journal.open(path, CODEC, KEY)
     acted_on = list(later.records)
-    os.close(later._descriptor)  # The power goes.
+    os.close(later._descriptor)  # The power fails.
     path.write_bytes(platter.octets)
     assert read(path, KEY) == acted_on == [Add(1, 1), Add(2, 2)]
 

@@ -108,7 +108,7 @@ def test_a_changed_audit_log_names_the_first_line_that_is_wrong(
 
 @contextmanager
 def small_disk() -> Iterator[None]:
-    """Let no file grow beyond 1000 octets; only inside, for the test's own report is a file too."""
+    """Limit files to 1000 bytes, but only temporarily, because pytest writes files too."""
     soft, hard = resource.getrlimit(resource.RLIMIT_FSIZE)
     resource.setrlimit(resource.RLIMIT_FSIZE, (1000, hard))
     try:
@@ -118,7 +118,7 @@ def small_disk() -> Iterator[None]:
 
 
 def test_an_audit_log_that_cannot_be_written_raises_an_alarm(tmp_path: Path) -> None:
-    """Silence is what an intruder wants."""
+    """An intruder must not be able to suppress the log unnoticed."""
     alarms: list[str] = []
     log = AuditLog(tmp_path / "audit", alarms.append, lambda: 1)
 
@@ -137,7 +137,7 @@ def test_an_audit_log_that_cannot_be_written_raises_an_alarm(tmp_path: Path) -> 
 
 
 def test_an_audit_log_goes_on_after_a_full_disk_tore_its_last_line(tmp_path: Path) -> None:
-    """A process that cannot start again because of half a line is lost for no reason."""
+    """An incomplete last line must not prevent a restart."""
     path = tmp_path / "audit.jsonl"
     log = AuditLog(path, print)
     log.write("started")

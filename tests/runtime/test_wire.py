@@ -70,7 +70,7 @@ lengths = st.one_of(
 def test_frames_survive_any_cut_of_the_stream(
     bodies: list[tuple[int, int]], pieces: list[int]
 ) -> None:
-    """A reader that loses or joins octets at a boundary would corrupt a share silently."""
+    """A reader that loses or joins bytes at a boundary would corrupt a share silently."""
     if sum(length for length, _ in bodies) > 20_000:
         pieces = [piece + 5_000 for piece in pieces]
     sent = [
@@ -85,7 +85,7 @@ def test_frames_survive_any_cut_of_the_stream(
 
 
 def test_a_frame_that_is_too_large_is_refused_from_its_header_alone() -> None:
-    """Otherwise four octets of a stranger would make us allocate four gigabytes."""
+    """Otherwise four bytes from a peer could force an allocation of four gigabytes."""
     reader = FrameReader(1000)
     header = pack_header(wire.DATA, 2**31)
     reader.buffer()[: len(header)] = header

@@ -1,4 +1,4 @@
-"""A source believes the parties' signatures, and nothing that the coordinator says alone."""
+"""A source trusts only the parties' signatures, not the coordinator."""
 
 import json
 from collections.abc import Iterator
@@ -25,7 +25,7 @@ OFFER = wire.RoundOffer(
 
 
 class Coordinator:
-    """Offers the same round again and again, and says that it does not know the source."""
+    """A coordinator that keeps offering the same round and reports the source as unknown."""
 
     def __init__(self) -> None:
         self.signers, self.readings = PARTIES, []
@@ -77,7 +77,7 @@ def test_nothing_is_sent_before_every_party_has_the_keys(both: tuple[Any, Coordi
 def test_of_a_long_figure_a_source_believes_its_own_signed_pages(
     both: tuple[Any, Coordinator], lie: str
 ) -> None:
-    """A coordinator that left it out would like to show it a page that does not name it."""
+    """A coordinator that excluded the source could send it a page that hides the exclusion."""
     sender, coordinator = both
     rejected = [{"source": name, "reason": "left out"} for name in ("s", *map(str, range(5000)))]
     whole = json.dumps({"committee": "c", "round": 1, "value": 2, "rejected": rejected}).encode()

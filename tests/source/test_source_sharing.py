@@ -1,4 +1,4 @@
-"""A source needs no arrays: its octets are those that the parties' own code makes and reads."""
+"""The source's pure Python code produces the same bytes as the parties' array-based code."""
 
 import subprocess
 import sys
@@ -41,7 +41,7 @@ def agreed(function: str, *, baseline: float | None = None) -> Agreed:
 @pytest.mark.parametrize("baseline", [None, 2.0])
 @pytest.mark.parametrize("function", ["sum", "variance", "trimmed-mean", "median", "cvar"])
 def test_a_reading_is_written_as_the_plan_writes_it(function: str, baseline: float | None) -> None:
-    """Also one outside its bounds, which has to fail the parties' check and no other way."""
+    """This includes a reading out of bounds, which must fail only in the parties' validation."""
     committee = agreed(function, baseline=baseline)
     question = committee.file.question()
     listed = [
@@ -93,7 +93,7 @@ def test_keys_and_messages_are_octet_by_octet_those_of_registered_clients(
 
 
 def test_a_source_loads_nothing_that_plans_or_computes() -> None:
-    """It runs on a gateway with little memory, and starts at once."""
+    """The client has to start quickly on a gateway with little memory."""
     program = (
         "import sys, veilgrid.source.sender\n"
         "heavy = {'numpy', 'numba', 'scipy', 'pandas', 'click', 'starlette'} & set(sys.modules)\n"

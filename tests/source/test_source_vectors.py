@@ -1,7 +1,7 @@
-"""What others need to write a client of their own: tests/vectors/, from fixed keys.
+"""Test vectors for third-party clients, generated from fixed keys into tests/vectors/.
 
-`python -m tests.source.test_source_vectors` writes the files anew: source.json for readings,
-order.json for what is different in a market.
+`python -m tests.source.test_source_vectors` regenerates the files: source.json for readings,
+order.json for market orders.
 """
 
 import json
@@ -34,13 +34,13 @@ COMMITTEE, SOURCE, SESSION = "street", "meter-17", bytes(range(100, 132))
 
 
 def opened_by_parties(boxes: list[bytes]) -> list[str]:
-    """Return what each party reads in its own box."""
+    """Return the plaintext that each party decrypts from a registration."""
     pairs = zip(BOXES, boxes, strict=True)
     return [SealedBox(PrivateKey(key)).decrypt(box).hex() for key, box in pairs]
 
 
 def fixed() -> dict[str, Any]:
-    """Everything that follows from the keys alone."""
+    """Return the vectors that are determined by the keys alone."""
     signer, inviter = Signer(Secret(SEED)), Signer(Secret(INVITATION))
     masters = {members: bytes([sum(members)]) * 16 for members in sharing.sets_of(3, DEGREE)}
     codes = [bytes([200 + number]) * 16 for number in (1, 2, 3)]
@@ -70,7 +70,7 @@ def fixed() -> dict[str, Any]:
 
 
 def fixed_orders() -> dict[str, Any]:
-    """How orders are written, and how a source reads its award."""
+    """Return the vectors for encoding orders and for decoding a traded quantity."""
     masters = {members: bytes([sum(members)]) * 16 for members in sharing.sets_of(3, DEGREE)}
     written = [
         {"quantity": one, "price": price, "elements": sharing.elements_of_order(ORDER, one, price)}
@@ -94,7 +94,7 @@ def fixed_orders() -> dict[str, Any]:
 
 
 def made() -> dict[str, Any]:
-    """The same, and a registration, whose boxes differ each time they are sealed."""
+    """Return the deterministic vectors and a registration, whose encryption is randomised."""
     drawn = iter([bytes([number]) * 16 for number in range(1, 7)])
     public = [bytes(PrivateKey(box).public_key) for box in BOXES]
     scope = wire.scope_of(COMMITTEE, MEMBERS, DEGREE, LINEAR)
@@ -118,7 +118,7 @@ def made() -> dict[str, Any]:
 
 
 def test_the_vectors_are_what_sources_send() -> None:
-    """Whoever changes an octet of the protocol has to change the file that others rely on."""
+    """Any change to the wire format must also change the published vectors."""
     written = json.loads(PATH.read_text())
     found = json.loads(msgspec.json.encode(fixed()))
     assert {name: written[name] for name in found} == found

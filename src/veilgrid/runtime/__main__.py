@@ -38,9 +38,9 @@ def _slowest(results: list[ProcessResult]) -> float:
 
 
 def _start_up() -> float:
-    began = time.perf_counter()
+    started_s = time.perf_counter()
     run_processes([_spec(f"p{index}", "exchange", TransferTask(1, 0)) for index in range(3)])
-    return time.perf_counter() - began
+    return time.perf_counter() - started_s
 
 
 def _round_trip(length: int, rounds: int) -> float:
@@ -54,10 +54,12 @@ def _stream(length: int, rounds: int) -> _transport_workload.TransferCost:
         specs = [_spec("stream", "stream", task), _spec(ANSWERER, "answerer", task)]
         return run_processes(specs)
 
-    start = sum(result.processor_seconds for result in run(TransferTask(1, 0, is_answered=False)))
+    startup_cpu_seconds = sum(
+        result.processor_seconds for result in run(TransferTask(1, 0, is_answered=False))
+    )
     results = run(TransferTask(rounds, length, is_answered=False))
-    used = sum(result.processor_seconds for result in results)
-    return _transport_workload.TransferCost(results[0].seconds, used - start)
+    cpu_seconds = sum(result.processor_seconds for result in results)
+    return _transport_workload.TransferCost(results[0].seconds, cpu_seconds - startup_cpu_seconds)
 
 
 def _exchange(parties: int, length: int, rounds: int) -> tuple[float, float]:
@@ -77,42 +79,42 @@ def _in_process(rounds: int) -> float:
 def _sync() -> float:
     with tempfile.TemporaryDirectory() as folder:
         journal = Journal.open(Path(folder) / "journal", Codec(MESSAGES))
-        began = time.perf_counter()
+        started_s = time.perf_counter()
         for number in range(200):
             journal.append(Payload(number, memoryview(bytes(200))))
             journal.sync()
-        seconds = (time.perf_counter() - began) / 200
+        seconds = (time.perf_counter() - started_s) / 200
         journal.close()
     return seconds
 
 
 def _signature() -> float:
     signer, payload = fresh_signer(), bytes(100)
-    began = time.perf_counter()
+    started_s = time.perf_counter()
     for _ in range(500):
         verify(signer.verify_key, "measure/1", payload, signer.sign("measure/1", payload))
-    return (time.perf_counter() - began) / 500
+    return (time.perf_counter() - started_s) / 500
 
 
 def measure(tries: int) -> list[dict[str, Any]]:
     """Return rows of name, value and unit. Each is the best of ``tries``, to reduce noise."""
 
-    def least(function: Callable[..., float], *arguments: Any) -> float:
+    def best_of(function: Callable[..., float], *arguments: Any) -> float:
         return min(function(*arguments) for _ in range(tries))
 
     large = [_exchange(3, 1_600_000, 10) for _ in range(tries)]
     rows = [
-        ("start and stop three processes", least(_start_up), "s"),
-        ("round trip of 64 bytes, two processes", 1e6 * least(_round_trip, 64, 5000), "us"),
-        ("round of three processes, 1 kB to each", 1e6 * least(_small_round), "us"),
-        ("the same in one process", 1e6 * least(_in_process, 2000), "us"),
+        ("start and stop three processes", best_of(_start_up), "s"),
+        ("round trip of 64 bytes, two processes", 1e6 * best_of(_round_trip, 64, 5000), "us"),
+        ("round of three processes, 1 kB to each", 1e6 * best_of(_small_round), "us"),
+        ("the same in one process", 1e6 * best_of(_in_process, 2000), "us"),
         ("three processes exchange 1.6 MB with each: round", 1e3 * min(large)[0], "ms"),
         ("the same: sent by each", max(rate for _, rate in large) / 1e6, "MB/s"),
         *_bulk("one way, 1 MiB messages", _stream, 1 << 20, 256, tries),
         *_bulk("asyncio, 1 MiB writes", _asyncio, 1 << 20, 256, tries),
         *_bulk("asyncio, 64 KiB writes", _asyncio, 1 << 16, 4096, tries),
-        ("journal: append and sync", 1e6 * least(_sync), "us"),
-        ("sign and verify", 1e6 * least(_signature), "us"),
+        ("journal: append and sync", 1e6 * best_of(_sync), "us"),
+        ("sign and verify", 1e6 * best_of(_signature), "us"),
     ]
     return [
         {"what": label, "value": float(f"{value:.3g}"), "unit": unit} for label, value, unit in rows
@@ -133,10 +135,10 @@ def _bulk(
     costs = [function(length, count) for _ in range(tries)]
     megabytes = length * count / 1e6
     seconds = min(cost.seconds for cost in costs)
-    used = min(cost.processor_seconds for cost in costs)
+    cpu_seconds = min(cost.processor_seconds for cost in costs)
     return [
         (label, megabytes / seconds, "MB/s"),
-        (f"{label}: CPU time of both ends", 1e6 * used / megabytes, "us/MB"),
+        (f"{label}: CPU time of both ends", 1e6 * cpu_seconds / megabytes, "us/MB"),
     ]
 
 

@@ -64,8 +64,8 @@ class Exchange:
         return effects
 
     def _send_round(self) -> list[Effect]:
-        part = Payload(self._round, self._payload)
-        return [Send(peer, part) for peer in self._others]
+        payload = Payload(self._round, self._payload)
+        return [Send(peer, payload) for peer in self._others]
 
 
 class Streamer:
@@ -84,7 +84,7 @@ class Streamer:
 
 
 class Answerer:
-    """Acknowledge every payload, or only the last one."""
+    """Echo every payload, or acknowledge only the last one."""
 
     def __init__(self, task: TransferTask) -> None:
         self._task = task
@@ -94,9 +94,9 @@ class Answerer:
         match event:
             case TimerFired("start"):
                 return [Decide(0)]
-            case Received(sender, Payload(number) as part):
+            case Received(sender, Payload(number) as payload):
                 if self._task.is_answered:
-                    return [Send(sender, part)]
+                    return [Send(sender, payload)]
                 if number == self._task.rounds:
                     return [Send(sender, Payload(number, memoryview(b"")))]
         return []
@@ -177,13 +177,13 @@ async def _send_stream(context: ssl.SSLContext, port: int, data: int, chunk: int
         "127.0.0.1", port, ssl=context, server_hostname=""
     )
     payload = bytes(chunk)
-    began, used = time.perf_counter(), time.process_time()
+    started_s, cpu_started_s = time.perf_counter(), time.process_time()
     writer.write(data.to_bytes(8, "big"))
     for _ in range(data // chunk):
         writer.write(payload)
         await writer.drain()
     await reader.readexactly(1)
-    cost = TransferCost(time.perf_counter() - began, time.process_time() - used)
+    cost = TransferCost(time.perf_counter() - started_s, time.process_time() - cpu_started_s)
     writer.close()
     return cost
 
@@ -200,18 +200,18 @@ def asyncio_sink() -> None:
 async def _sink(context: ssl.SSLContext) -> None:
     done = asyncio.Event()
 
-    async def take(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        left = int.from_bytes(await reader.readexactly(8), "big")
-        used = time.process_time()
-        while left > 0:
-            left -= len(await reader.read(1 << 20))
+    async def receive(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        bytes_left = int.from_bytes(await reader.readexactly(8), "big")
+        cpu_started_s = time.process_time()
+        while bytes_left > 0:
+            bytes_left -= len(await reader.read(1 << 20))
         writer.write(b"k")
         await writer.drain()
-        print(time.process_time() - used, flush=True)
+        print(time.process_time() - cpu_started_s, flush=True)
         writer.close()
         done.set()
 
-    server = await asyncio.start_server(take, "127.0.0.1", 0, ssl=context, limit=1 << 20)
+    server = await asyncio.start_server(receive, "127.0.0.1", 0, ssl=context, limit=1 << 20)
     print(server.sockets[0].getsockname()[1], flush=True)
     await done.wait()
     server.close()

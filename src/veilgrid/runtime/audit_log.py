@@ -50,7 +50,7 @@ class AuditLog:
         Called with a message when a line cannot be written, before :class:`AuditUnwritable` is
         raised. Stopping the process is better than an unnoticed gap.
     now_ns
-        Wall clock; passed in for tests.
+        The wall clock, which tests replace.
     """
 
     def __init__(
@@ -116,7 +116,7 @@ def read_audit(path: Path) -> tuple[bytes, int]:
     Raises
     ------
     InputError
-        Lines were changed, dropped or added; the first broken one is named.
+        Lines were changed, dropped or added; the error names the first invalid one.
     """
     head, count = _START, 0
     for number, line in enumerate(path.read_bytes().splitlines(), 1):

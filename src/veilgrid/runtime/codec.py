@@ -89,7 +89,7 @@ class Codec:
         Raises
         ------
         MalformedFrame
-            The bytes are not a registered message. The text repeats nothing of what was sent.
+            The bytes are not a registered message. The error quotes none of the bytes.
         """
         try:
             return self._decode(body)
@@ -118,12 +118,12 @@ def pack_header(kind: int, body_length: int, sequence: int = 0, acknowledged: in
 class FrameReader:
     """Split a byte stream into frames without copying large ones.
 
-    Ask for :meth:`buffer`, let the socket write there, then call :meth:`advance`.
+    Call :meth:`buffer`, let the socket write there, then call :meth:`advance`.
 
     Parameters
     ----------
     length_max : bytes
-        A longer frame raises :class:`FrameTooLarge` as soon as its header is here; nothing is
+        A longer frame raises :class:`FrameTooLarge` as soon as its header has arrived; nothing is
         allocated for it.
     """
 
@@ -166,27 +166,27 @@ class FrameReader:
 
     def _cut(self) -> list[Frame]:
         frames: list[Frame] = []
-        start, fill, view = 0, self._fill, self._view
-        while fill - start >= HEADER_LENGTH:
+        start, end, view = 0, self._fill, self._view
+        while end - start >= HEADER_LENGTH:
             length, version, kind, sequence, acknowledged = HEADER.unpack_from(view, start)
             self._check(length, version, kind)
             stop = start + 4 + length
             body_start = start + HEADER_LENGTH
-            if stop <= fill:
+            if stop <= end:
                 frames.append(Frame(kind, sequence, acknowledged, bytes(view[body_start:stop])))
                 start = stop
                 continue
             if stop - start > _SCRATCH_LENGTH // 2:
                 self._body = bytearray(stop - body_start)
-                self._filled = fill - body_start
-                self._body[: self._filled] = view[body_start:fill]
+                self._filled = end - body_start
+                self._body[: self._filled] = view[body_start:end]
                 self._header = (kind, sequence, acknowledged)
-                start = fill
+                start = end
             break
-        rest = fill - start
-        if start and rest:
-            self._scratch[:rest] = bytes(view[start:fill])
-        self._fill = rest
+        leftover = end - start
+        if start and leftover:
+            self._scratch[:leftover] = bytes(view[start:end])
+        self._fill = leftover
         return frames
 
     def _check(self, length: int, version: int, kind: int) -> None:

@@ -77,7 +77,7 @@ class _Done:
 def refuse_seeded(subject: str, owner: object) -> None:
     """Raise :class:`SetupError` if ``owner`` is or holds a deterministic source of randomness.
 
-    A simulation may replay; a real node whose randomness can be replayed has no secrets.
+    Seeds make simulations reproducible, but would reveal the secrets of a real node.
     """
     attributes = [owner, *getattr(owner, "__dict__", {}).values()]
     attributes += [getattr(owner, name, None) for name in getattr(type(owner), "__slots__", ())]
@@ -97,12 +97,12 @@ class Driver:
         Anything with the methods of :class:`Transport`; connect its ``deliver`` to
         :meth:`on_message`.
     on_decide
-        Called with each outcome, in order, after everything before it is carried out.
+        Called with each outcome, in order, after all earlier effects have been executed.
     journal
         The journal for ``Persist`` effects. Without one, the first such effect raises an error.
     compute_threads
-        Threads for ``Compute``; 0 runs kernels in place, which is faster when each takes less than
-        about 0.1 ms.
+        The number of threads for ``Compute``; 0 runs kernels inline, which is faster when each
+        takes less than about 0.1 ms.
     """
 
     def __init__(
@@ -209,10 +209,10 @@ class Driver:
             case Decide(outcome):
                 self._on_decide(outcome)
             case _:
-                invariant(False, f"{kind.__name__} is an effect that a driver knows")
+                invariant(False, f"{kind.__name__} is a known kind of effect")
 
     def _sync(self) -> None:
-        """Start to make every record in the queue durable; the queue waits for it."""
+        """Start writing all queued records; the other effects wait until they are durable."""
         if self._journal is None:
             raise SetupError(f"{self.me} must persist a record but was given no journal")
         remaining: deque[Effect | _Done] = deque()
@@ -226,7 +226,7 @@ class Driver:
         self._outbox.clear()
         self._outbox.extend(remaining)
         self._is_syncing = True
-        invariant(self._disk is not None, "a journal has its thread")
+        invariant(self._disk is not None, "a driver with a journal has a thread for it")
         future = self._disk.submit(self._journal.write, self._journal.take(), erased)  # type: ignore[union-attr]
         future.add_done_callback(lambda done: self._call_back(self._on_synced, done))
 
@@ -246,8 +246,8 @@ class Driver:
         self._guarded_drain()
 
     def _set_timer(self, name: str, delay_ns: int) -> None:
-        if (former := self._timers.pop(name, None)) is not None:
-            former.cancel()
+        if (previous := self._timers.pop(name, None)) is not None:
+            previous.cancel()
         self._timers[name] = self._loop.call_later(delay_ns / 1e9, self._fire, name)
 
     def _fire(self, name: str) -> None:
@@ -270,12 +270,11 @@ class Driver:
         self.post(Computed(effect.job, done.result()))
 
     def _call_back(self, function: Callable[..., None], *arguments: Any) -> None:
-        with contextlib.suppress(
-            RuntimeError
-        ):  # The loop is closed: the result is no longer needed.
+        # If the loop is closed, the result is no longer needed.
+        with contextlib.suppress(RuntimeError):
             self._loop.call_soon_threadsafe(function, *arguments)
 
-    # -- the end ---------------------------------------------------------------------------------
+    # -- shutdown --------------------------------------------------------------------------------
 
     def fail(self, error: BaseException) -> None:
         """End :meth:`run` with ``error``."""
@@ -308,8 +307,8 @@ class Driver:
 def run_guarded(main: Coroutine[Any, Any, int]) -> int:
     """Run a process to its end and return its exit code: the top level of every node.
 
-    A bug ends with 70, a known error with its own code. What is printed never holds a value that
-    the process worked on: known errors print their message, others only type and location.
+    A bug exits with 70, a known error with its own code. The output never contains a value that the
+    process worked on: known errors print their message, others only type and location.
     """
     try:
         return asyncio.run(main)

@@ -38,9 +38,9 @@ class InMemory:
     codecs
         A codec for each machine. If given, messages are encoded, decoded and counted with their
         headers, as between processes. Otherwise the receiver gets the sender's object.
-    watch
+    after_step
         Called after each event.
-    keep
+    on_persist
         Called with each persisted record, before any later effect. Without it, records are
         discarded.
     pool
@@ -83,11 +83,11 @@ class InMemory:
         self._began = time.perf_counter()
 
     def tell(self, node: NodeId, message: Any) -> None:
-        """Queue a message from a machine's owner, under the machine's own name."""
+        """Queue a local message for a machine, with the machine itself as the sender."""
         self._queue.append((node, Received(node, message)))
 
     def run(self, is_open: Callable[[], bool] = lambda: False, step_max: int = 10**9) -> None:
-        """Step until the queue is empty. Timers fire only while ``is_open`` returns true.
+        """Step until the queue is empty. Timers fire only while ``may_fire_timers()`` holds.
 
         Raises
         ------
@@ -178,11 +178,11 @@ class InMemory:
         if codec is None:
             if message is not self._measured[0]:  # A broadcast is measured once.
                 self._measured = message, len(msgspec.msgpack.encode(message))
-            data = self._measured[1]
+            byte_count = self._measured[1]
         else:
             body = codec.encode(message)
-            data, message = len(body) + HEADER_LENGTH, self._codecs[to].decode(body)
-        self.sent[node] += data
-        self.received[to] += data
+            byte_count, message = len(body) + HEADER_LENGTH, self._codecs[to].decode(body)
+        self.sent[node] += byte_count
+        self.received[to] += byte_count
         self.frames[node] += 1
         return message

@@ -1,15 +1,15 @@
 """The journal: a write-ahead log from which a killed process recovers [runtime 5].
 
-One file, appended to in blocks. A block holds the records of one or more steps and is synced as a
-whole before any later effect of these steps:
+The journal is one file to which blocks are appended. A block holds the records of one or more steps
+of a state machine and is synced as a whole before any later effect of these steps:
 
     file    magic 8 | salt 16 | key check 16
-    block   marker 4 | sequence u64 | length u64 | header check 8 | body check 16 | body
+    block   marker 4 | sequence u64 | length u64 | header checksum 8 | body checksum 16 | body
 
-The checks are BLAKE2b under the file's random salt; the body check also covers the check of the
-block before it, so blocks can be neither exchanged nor dropped. The next block is begun only when
-the one before is durable. Therefore a damaged block with no later block is a torn tail and is cut;
-a damaged block with a later one was durable once, and the journal is corrupt.
+The checksums are BLAKE2b keyed with the file's random salt; the body checksum also covers that of
+the previous block, so blocks can be neither reordered nor dropped. A block is written only when the
+previous one is durable. Therefore a damaged block with no later block is a torn write and is
+truncated; a damaged block with a later one was durable once, and the journal is corrupt.
 
 The data read on opening may exist only in the page cache: the previous process was killed before
 its sync, or the sync failed, after which the kernel treats unwritten pages as clean. Therefore
@@ -85,8 +85,8 @@ class Journal:
         JournalCorrupt
             A block that was durable once is damaged.
         SetupError
-            Another process uses the journal, it cannot be read or written, or the key is not its
-            own.
+            Another process uses the journal, it cannot be read or written, or it was created with
+            another key.
         """
         require_posix("keeping a journal")
         if key is not None and len(key.reveal_to("length check")) != KEY_LENGTH:
@@ -118,7 +118,7 @@ class Journal:
         return bodies
 
     def write(self, bodies: list[bytes], erased: tuple[type, ...] = ()) -> None:
-        """Write one block and return when it is durable; never two calls at a time.
+        """Write one block and return when it is durable. Calls must not overlap.
 
         Afterwards the file holds no record of the ``erased`` types.
 
@@ -131,7 +131,7 @@ class Journal:
         invariant(not self._is_broken, "a journal that failed once is reopened before use")
         if not bodies:
             return
-        block, check = self._block(bodies)
+        block, checksum = self._block(bodies)
         try:
             _write_all(self._descriptor, block)
             os.fsync(self._descriptor)
@@ -139,7 +139,7 @@ class Journal:
             self._is_broken = True
             raise SetupError(f"journal {self.path} cannot be written ({error.strerror})") from None
         self._sequence += 1
-        self._previous = check
+        self._previous = checksum
         if erased:
             self._erase(erased)
 
@@ -148,7 +148,7 @@ class Journal:
         self.keep(lambda records: [record for record in records if not isinstance(record, kinds)])
 
     def keep(self, needed: Callable[[Sequence[Any]], Sequence[Any]]) -> None:
-        """Rewrite the file with only the records that ``needed`` returns."""
+        """Rewrite the file with only the records that ``select_records`` returns."""
         initial, self._sequence, self._previous = self.records, 0, bytes(16)
         self._read()
         retained, self.records = needed(self.records), initial
@@ -159,8 +159,8 @@ class Journal:
         self.write(self.take())
 
     def compact(self, records: Iterable[Any]) -> None:
-        """Replace the whole journal by ``records`` in one atomic step (minimum retention)."""
-        invariant(not self._waiting, "nothing waits when a journal is compacted")
+        """Replace the whole journal by ``records`` in one atomic step."""
+        invariant(not self._waiting, "no record is pending when a journal is compacted")
         fresh_path = self.path.with_name(self.path.name + ".new")
         fresh_path.unlink(missing_ok=True)
         fresh = Journal.open(fresh_path, self._codec, self._key)
@@ -196,14 +196,14 @@ class Journal:
             )
         offset, records = _FILE_HEADER, []
         while offset < len(data):
-            body, check, expected = self._cut_block(data, offset)
+            body, checksum, expected = self._cut_block(data, offset)
             if body is None:
-                self._require_torn_tail(data, offset, expected, check)
+                self._require_torn_tail(data, offset, expected, checksum)
                 self.cut = len(data) - offset
                 break
-            records += self._open(body, offset, check)
+            records += self._open(body, offset, checksum)
             offset += _BLOCK.size + len(body)
-            self._previous = check
+            self._previous = checksum
             self._sequence += 1
         self._make_durable(data[:offset])
         self.records = tuple(records)
@@ -221,27 +221,27 @@ class Journal:
         sync_folder(self.path.parent)
 
     def _cut_block(self, data: bytes, offset: int) -> tuple[bytes | None, bytes, bytes]:
-        """Return (body or None if damaged, check found, check expected)."""
+        """Return a block's body (None if damaged), its stored checksum and the expected one."""
         header = self._header_at(data, offset)
         if header is None or header[0] != self._sequence:
             return None, b"", b""
-        _, length, check = header
+        _, length, checksum = header
         body = data[offset + _BLOCK.size : offset + _BLOCK.size + length]
         expected = self._check(self._sequence, body)
-        if len(body) < length or check != expected:
-            return None, check, expected
-        return body, check, expected
+        if len(body) < length or checksum != expected:
+            return None, checksum, expected
+        return body, checksum, expected
 
     def _header_at(self, data: bytes, offset: int) -> tuple[int, int, bytes] | None:
         if len(data) - offset < _BLOCK.size:
             return None
-        marker, sequence, length, header_check, check = _BLOCK.unpack_from(data, offset)
-        if marker != _MARKER or header_check != self._header_check(sequence, length):
+        marker, sequence, length, header_checksum, checksum = _BLOCK.unpack_from(data, offset)
+        if marker != _MARKER or header_checksum != self._header_check(sequence, length):
             return None
-        return sequence, length, check
+        return sequence, length, checksum
 
     def _require_torn_tail(self, data: bytes, offset: int, expected: bytes, actual: bytes) -> None:
-        """Raise unless the damage at ``offset`` is a torn tail: no later block was begun."""
+        """Raise unless the damage at ``offset`` is a torn tail: no later block follows."""
         position = data.find(_MARKER, offset)
         while position != -1:
             header = self._header_at(data, position)
@@ -253,8 +253,8 @@ class Journal:
 
     def _open(self, body: bytes, offset: int, check: bytes) -> list[Any]:
         try:
-            plain = self._decrypt(body)
-            return [self._codec.decode(record) for record in _bodies.decode(plain)]
+            plaintext = self._decrypt(body)
+            return [self._codec.decode(record) for record in _bodies.decode(plaintext)]
         except (ValueError, MalformedFrame, msgspec.DecodeError):
             raise JournalCorrupt(
                 str(self.path), offset, "of records this version can read", check.hex()
@@ -264,10 +264,10 @@ class Journal:
 
     def _block(self, bodies: list[bytes]) -> tuple[bytes, bytes]:
         body = self._encrypt(msgspec.msgpack.encode(bodies))
-        check = self._check(self._sequence, body)
-        header_check = self._header_check(self._sequence, len(body))
-        header = _BLOCK.pack(_MARKER, self._sequence, len(body), header_check, check)
-        return header + body, check
+        checksum = self._check(self._sequence, body)
+        header_checksum = self._header_check(self._sequence, len(body))
+        header = _BLOCK.pack(_MARKER, self._sequence, len(body), header_checksum, checksum)
+        return header + body, checksum
 
     def _header_check(self, sequence: int, length: int) -> bytes:
         data = _CHECKED.pack(_MARKER, sequence, length)

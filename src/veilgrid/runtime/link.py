@@ -1,7 +1,8 @@
 """Links and their TLS connections, the internals of the transport [runtime 4].
 
 A :class:`Link` is an endpoint's session with one peer and outlives individual connections. A
-:class:`Connection` is one authenticated TLS connection.
+:class:`Connection` is one authenticated TLS connection. Each process chooses a random *instance id*
+when it starts, by which its peers notice a restart.
 """
 
 from __future__ import annotations
@@ -23,13 +24,13 @@ from veilgrid.runtime import codec as wire
 
 _RECORD: Final = 16384
 _BATCH: Final = 1 << 20
-"""Bytes moved in one direction before the other connections get their turn."""
+"""The number of bytes that are read or written before other connections are served."""
 _HELLO_LENGTH_MAX: Final = 384
 _NOBODY: Final = bytes(16)
 
 
 Receipt = tuple[bytes, int]
-"""The peer's incarnation and a frame's sequence number, to which an acknowledgement refers."""
+"""The peer's instance id and a frame's sequence number, to which an acknowledgement refers."""
 
 
 class Run(msgspec.Struct, frozen=True, array_like=True):
@@ -48,10 +49,14 @@ class Run(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Hello(msgspec.Struct, frozen=True, array_like=True):
-    """First frame on a connection: the incarnations of both ends, and what has been received.
+    """The first frame on a connection, with which both ends resume their session.
 
     Attributes
     ----------
+    incarnation, peer_incarnation
+        The sender's instance id, and the last one of the receiver that it knows.
+    delivered
+        The last sequence number that the sender has received from that instance.
     run
         The sender's run.
     clock_s : seconds since 1970
@@ -118,13 +123,13 @@ class Link:
         self.connection: Connection | None = None
         self.peer_incarnation = _NOBODY
         self.unacknowledged: deque[bytes] = deque()
-        self._first = 1  # Sequence of unacknowledged[0].
-        self._position = 0  # Index there of the next frame to write.
+        self._first = 1  # The sequence number of unacknowledged[0].
+        self._position = 0  # The index in unacknowledged of the next frame to write.
         self.queued_octets = 0
-        self.delivered = 0  # Last sequence handed to the driver.
-        self.consumed = 0  # Last sequence whose step is done; this is what is acknowledged.
+        self.delivered = 0  # The last sequence number that was passed to the driver.
+        self.consumed = 0  # The last one that was fully processed; this is what is acknowledged.
         self.last_acknowledged = 0  # Last acknowledgement that was written.
-        self.has_timer = False  # An acknowledgement leaves soon.
+        self.has_timer = False  # A delayed acknowledgement is scheduled.
         self.failure: TransportError | None = None
         self.clock_ahead_s = 0.0  # Relative to our clock, at the peer's last hello.
 
@@ -137,7 +142,7 @@ class Link:
         self.queued_octets += len(body)
 
     def pull(self) -> tuple[int, bytes]:
-        """Return sequence and body of the next frame to write."""
+        """Return the sequence number and body of the next frame to write."""
         index = self._position
         self._position += 1
         return self._first + index, self.unacknowledged[index]
@@ -175,7 +180,7 @@ class Link:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class LinkLimits:
-    """The resource limits of an endpoint. Every table and queue has one.
+    """The resource limits of an endpoint. Every table and queue is bounded.
 
     Attributes
     ----------
@@ -186,11 +191,13 @@ class LinkLimits:
     receive_octets_per_s, receive_frames_per_s
         The receive rate limits. A faster peer is throttled, not disconnected.
     accept_per_s, accept_burst
-        New connections from one address; more are closed before the handshake.
+        The rate limit on new connections from one address; further ones are closed before the
+        handshake.
     handshakes_max
         The maximum number of concurrent handshakes.
     guests_max
-        Connected processes that are admitted by role without being in the directory.
+        The maximum number of guests: peers that are admitted by role without being in the
+        membership directory.
     """
 
     frame_length_max: int = wire.FRAME_LENGTH_MAX
@@ -211,7 +218,10 @@ class LinkLimits:
 
 @dataclass(slots=True)
 class Metrics:
-    """The counters of one endpoint. They never include message content."""
+    """The counters of one endpoint. They never include message content.
+
+    The field names are exported as metric labels. The ``octets_`` fields count bytes.
+    """
 
     octets_sent: int = 0
     octets_received: int = 0
@@ -277,7 +287,7 @@ class Connection:
             limits.receive_frames_per_s, 2 * limits.receive_frames_per_s, now
         )
         self._loop.add_reader(self._number, self.read)
-        self._loop.call_soon(self.read)  # Frames may wait inside TLS already.
+        self._loop.call_soon(self.read)  # The TLS layer may already have buffered frames.
 
     @property
     def peer_certificate(self) -> bytes:
@@ -324,7 +334,7 @@ class Connection:
                     return
             if count < _RECORD and not self._socket.pending():
                 return
-        self._loop.call_soon(self.read)  # More may wait inside TLS, where no selector sees it.
+        self._loop.call_soon(self.read)  # A selector does not see data buffered by TLS.
 
     def _refusal(self) -> HandshakeFailed | None:
         """Explain a closed connection. Closing before the hello means a rejection.
@@ -365,7 +375,7 @@ class Connection:
             else:
                 raise wire.MalformedFrame("a gap in the sequence of frames")
         elif frame.kind == wire.GOODBYE:
-            self.close("the peer said goodbye")
+            self.close("the peer shut down")
         elif frame.kind == wire.HELLO:
             raise wire.MalformedFrame("the peer sent a second hello")
 
@@ -388,7 +398,7 @@ class Connection:
             self._pauses.add(why)
 
     def resume(self, why: str) -> None:
-        """Read again, unless there is another reason not to."""
+        """Resume reading, unless it is also paused for another reason."""
         if why in self._pauses and not self.is_closed:
             self._pauses.discard(why)
             if not self._pauses:
@@ -396,7 +406,7 @@ class Connection:
                 self._loop.call_soon(self.read)
 
     def post(self, kind: int, body: bytes = b"") -> None:
-        """Queue a frame that is not numbered."""
+        """Queue a control frame, which has no sequence number."""
         link = self.link
         consumed = link.consumed if link is not None else 0
         self._chunks.append(memoryview(wire.pack_header(kind, len(body), 0, consumed) + body))

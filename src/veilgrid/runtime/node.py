@@ -3,7 +3,7 @@
     node = NodeProcess(me, codec=..., credentials=..., build=..., on_decide=print, journal=journal)
     node.listen(host, port)
     node.update_peers(peers)
-    await node.connected(60)
+    await node.wait_connected(60)
     node.build()
     await node.run()
 
@@ -134,7 +134,7 @@ class NodeProcess:
 
     @property
     def peer_count(self) -> int:
-        """The number of peers in the directory."""
+        """The number of peers in the membership directory."""
         return self._endpoint.peer_count
 
     @property
@@ -144,7 +144,7 @@ class NodeProcess:
 
     @property
     def clocks_ahead_s(self) -> dict[NodeId, float]:
-        """The offset of each connected peer's clock from ours, measured at its hello."""
+        """The offset of each connected peer's clock from ours, measured on connecting."""
         return self._endpoint.clocks_ahead_s()
 
     @property
@@ -228,7 +228,7 @@ class NodeProcess:
         """Counters of the links."""
         return self._endpoint.metrics
 
-    # -- inside ----------------------------------------------------------------------------------
+    # -- internals -------------------------------------------------------------------------------
 
     def _built(self) -> Driver:
         invariant(self._driver is not None, "the machine is built before it is used")
@@ -243,7 +243,7 @@ class NodeProcess:
             self._endpoint.pause()
 
     def _decided(self, outcome: Any) -> None:
-        # A line is synced, and a committee decides something for each of thousands of sources.
+        # Each line costs a disk sync, and a machine may have an outcome for each of many clients.
         if time.monotonic() - self._audited_s >= _DECIDED_S:
             self._write_audit("decided")
             self._audited_s = time.monotonic()
@@ -291,8 +291,8 @@ async def until_fatal(main: Coroutine[Any, Any, int]) -> int:
 
     def on_loop_error(_: asyncio.AbstractEventLoop, context: dict[str, Any]) -> None:
         if not fatal.done():
-            claim = "violated: callbacks of the event loop do not fail"
-            fatal.set_exception(context.get("exception") or InvariantError(claim))
+            description = "violated: callbacks of the event loop do not fail"
+            fatal.set_exception(context.get("exception") or InvariantError(description))
 
     loop.set_exception_handler(on_loop_error)
     task = loop.create_task(main)

@@ -1,7 +1,7 @@
-"""Apply one function to many pieces of data, in local processes or on a Dask cluster.
+"""Apply one function to many items, in local processes or on a Dask cluster.
 
-Results arrive as soon as they are ready, in any order. If the function fails for a piece, or its
-process dies repeatedly, that piece is reported and the others continue.
+Results arrive as soon as they are ready, in any order. If the function fails for an item, or its
+process dies repeatedly, that item is reported and the others continue.
 """
 
 import logging
@@ -25,10 +25,10 @@ Piece = TypeVar("Piece")
 Result = TypeVar("Result")
 
 TRIES: Final = 3
-"""The number of attempts at a piece whose process dies; then the piece is blamed."""
+"""The number of attempts at an item whose process dies, after which the item has failed."""
 
 _AHEAD: Final = 2
-"""The number of pieces submitted per worker thread of a cluster, so that no thread is idle."""
+"""The number of items submitted per worker thread of a cluster, so that no thread is idle."""
 
 _CONNECT_S: Final = 10
 _POLL_S: Final = 0.5
@@ -59,7 +59,7 @@ class Workers:
 
 @dataclass(frozen=True, slots=True)
 class JobResult(Generic[Result]):
-    """The outcome of one piece of work.
+    """The outcome of the function for one item.
 
     Attributes
     ----------
@@ -77,10 +77,10 @@ class JobResult(Generic[Result]):
 def each(
     function: Callable[[Piece], Result], pieces: Iterable[tuple[str, Piece]], workers: Workers
 ) -> Iterator[JobResult[Result]]:
-    """Yield the result of the function for each named piece as soon as it is ready.
+    """Yield the result of the function for each named item as soon as it is ready.
 
-    The function must be importable and the pieces plain data, because both cross processes.
-    Pieces are taken from their iterable as workers become free.
+    The function must be importable and the items must be picklable, because both are sent to other
+    processes. Items are taken from their iterable as workers become free.
 
     Raises
     ------
@@ -92,8 +92,8 @@ def each(
     if workers.cluster is not None:
         yield from _on_cluster(function, pieces, workers.cluster, workers.modules)
     elif workers.jobs == 1:
-        for name, piece in pieces:
-            yield _run_piece(function, name, piece)
+        for name, item in pieces:
+            yield _run_piece(function, name, item)
     else:
         yield from _in_processes(function, pieces, workers.jobs)
 
@@ -110,25 +110,25 @@ def check_workers(workers: Workers) -> None:
     if workers.jobs < 1:
         findings.append(Finding("--jobs", f"found {workers.jobs}, expected 1 or more"))
     if workers.cluster is not None and workers.jobs != 1:
-        problem = "is for processes of this machine; a cluster has its own workers"
+        problem = "applies only to local processes; a cluster has its own workers"
         findings.append(Finding("--jobs", problem, "leave out --jobs or --cluster"))
     if findings:
         raise InputError(findings)
 
 
 def _run_piece(function: Callable[[Piece], Result], name: str, piece: Piece) -> JobResult[Result]:
-    """Return the result of one piece, or the description of its exception."""
+    """Return the result of one item, or the description of its exception."""
     try:
         return JobResult(name, function(piece))
     except InputError as error:
         return JobResult(name, None, "; ".join(str(finding) for finding in error.findings))
     except VeilgridError as error:
         return JobResult(name, None, str(error))
-    except Exception as error:  # noqa: BLE001 - one piece must not end the others
+    except Exception as error:  # noqa: BLE001 - one item must not stop the others
         return JobResult(name, None, f"{type(error).__name__}: {error}")
 
 
-# -- processes of this machine ---------------------------------------------------------------------
+# -- local processes -------------------------------------------------------------------------------
 
 
 def _in_processes(
@@ -136,16 +136,16 @@ def _in_processes(
 ) -> Iterator[JobResult[Result]]:
     """Keep ``jobs`` processes busy; when one ends early, continue with new ones.
 
-    A pool does not say whose process ended: all pieces under way then are computed again, one by
-    one, so that only the piece at fault is given up.
+    A pool does not report which item's process died. All items that were running are therefore
+    repeated one by one, so that only the item at fault fails.
     """
-    waiting, is_whole = iter(pieces), False
-    while not is_whole:
-        lost = yield from _run_pool(function, waiting, jobs)
-        is_whole = not lost
-        for name, piece in lost:
+    waiting, is_complete = iter(pieces), False
+    while not is_complete:
+        unfinished = yield from _run_pool(function, waiting, jobs)
+        is_complete = not unfinished
+        for name, item in unfinished:
             for _ in range(TRIES - 1):
-                if not (yield from _run_pool(function, iter([(name, piece)]), 1)):
+                if not (yield from _run_pool(function, iter([(name, item)]), 1)):
                     break
             else:
                 yield JobResult(name, None, f"its process ended {TRIES} times before it was done")
@@ -154,32 +154,32 @@ def _in_processes(
 def _run_pool(
     function: Callable[[Piece], Result], pieces: Iterator[tuple[str, Piece]], width: int
 ) -> Generator[JobResult[Result], None, list[tuple[str, Piece]]]:
-    """Yield results until no piece is left or a process ends; return the unfinished pieces."""
-    under_way: dict[Future[JobResult[Result]], tuple[str, Piece]] = {}
-    lost: list[tuple[str, Piece]] = []
+    """Yield results until no item is left or a process dies; return the unfinished items."""
+    running: dict[Future[JobResult[Result]], tuple[str, Piece]] = {}
+    unfinished: list[tuple[str, Piece]] = []
     with ProcessPoolExecutor(width, get_context("spawn"), _use_one_processor) as pool:
-        while not lost:
-            for name, piece in islice(pieces, width - len(under_way)):
+        while not unfinished:
+            for name, item in islice(pieces, width - len(running)):
                 try:
-                    under_way[pool.submit(_run_piece, function, name, piece)] = name, piece
+                    running[pool.submit(_run_piece, function, name, item)] = name, item
                 except BrokenProcessPool:
-                    lost.append((name, piece))
-            if not under_way:
+                    unfinished.append((name, item))
+            if not running:
                 break
-            for future in wait(under_way, return_when=FIRST_COMPLETED).done:
-                named_piece = under_way.pop(future)
+            for future in wait(running, return_when=FIRST_COMPLETED).done:
+                named_item = running.pop(future)
                 try:
                     yield future.result()
                 except BrokenProcessPool:
-                    lost.append(named_piece)
-                except Exception as error:  # noqa: BLE001 - what cannot cross processes
-                    yield JobResult(named_piece[0], None, f"{type(error).__name__}: {error}")
-        lost += under_way.values()
-    return lost
+                    unfinished.append(named_item)
+                except Exception as error:  # noqa: BLE001 - for example, a pickling error
+                    yield JobResult(named_item[0], None, f"{type(error).__name__}: {error}")
+        unfinished += running.values()
+    return unfinished
 
 
 def _use_one_processor() -> None:
-    """Limit numerical libraries to one thread, since the pieces run in parallel."""
+    """Limit numerical libraries to one thread, since the items run in parallel."""
     from threadpoolctl import threadpool_limits
 
     threadpool_limits(1)
@@ -195,7 +195,7 @@ def _on_cluster(
     address: str,
     modules: Iterable[Path],
 ) -> Iterator[JobResult[Result]]:
-    """Hand pieces to a cluster, a few ahead; Dask gives those of a lost worker to another one."""
+    """Run the items on a cluster. Dask reassigns those of a lost worker to another one."""
     try:
         from distributed import Client
     except ImportError:
@@ -228,14 +228,14 @@ class _ClusterRun:
     def results(
         self, function: Callable[[Piece], Result], pieces: Iterator[tuple[str, Piece]]
     ) -> Iterator[JobResult[Result]]:
-        """Yield the result of each piece as soon as it is ready."""
+        """Yield the result of each item as soon as it is ready."""
         running: dict[str, tuple[str, Any]] = {}
         finished = queue.SimpleQueue[Any]()
         while True:
-            width = _AHEAD * max(self._thread_count(), 1)
-            for name, piece in islice(pieces, max(width - len(running), 0)):
+            running_max = _AHEAD * max(self._thread_count(), 1)
+            for name, item in islice(pieces, max(running_max - len(running), 0)):
                 future = self._ask(
-                    self._client.submit, _run_piece, function, name, piece, pure=False
+                    self._client.submit, _run_piece, function, name, item, pure=False
                 )
                 running[future.key] = name, future
                 future.add_done_callback(finished.put)
@@ -248,8 +248,8 @@ class _ClusterRun:
     def _result(self, name: str, future: Any) -> JobResult[Any]:
         try:
             result: JobResult[Any] = future.result(timeout=self._wait_s + _CONNECT_S)
-        except Exception as error:  # noqa: BLE001 - a worker that is killed again and again
-            self._thread_count()  # If the scheduler is gone, the piece is not at fault.
+        except Exception as error:  # noqa: BLE001 - a worker died repeatedly
+            self._thread_count()  # If the scheduler is gone, the item is not at fault.
             result = JobResult(name, None, f"{type(error).__name__}: {error}")
         future.release()
         return result
@@ -264,7 +264,7 @@ class _ClusterRun:
         raise Unreachable(f"the Dask scheduler at {self._address} was lost")
 
     def _thread_count(self) -> int:
-        """Return the threads of all workers. Without any, warn at first and give up later."""
+        """Return the number of worker threads. If it is zero, warn at first and raise later."""
         count = sum(self._ask(self._client.nthreads, callback_timeout=3 * _CONNECT_S).values())
         problem = f"the Dask cluster at {self._address} has no workers"
         if count:

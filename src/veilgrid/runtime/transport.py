@@ -3,10 +3,12 @@
 An :class:`Endpoint` holds one :class:`Link` for each peer. A link outlives its connections: frames
 are numbered, kept until the peer has acknowledged them and sent again after a reconnect, so that
 within one session (until either process restarts) each frame is delivered exactly once and in
-order. The process with the smaller NodeId dials, unless the other one has no address.
+order. The process with the smaller NodeId dials, unless the other one has no address. The
+*directory* is the list of expected peers, and *guests* are peers that are admitted by their role
+alone.
 
 Sockets are driven directly from the event loop's readiness callbacks: asyncio's own TLS transport
-takes half as much processor time again for each byte [runtime 9].
+takes 50% more processor time per byte [runtime 9].
 """
 
 import asyncio
@@ -52,7 +54,7 @@ _log = logging.getLogger("veilgrid.runtime.transport")
 _jitter = random.SystemRandom()
 _KEY_PROOF_DOMAIN: Final = "runtime/1/tls-key"
 CLOCK_DIFFERENCE_S: Final = 10.0
-"""The offset from which a peer's clock is reported."""
+"""The smallest offset of a peer's clock that is reported as a problem."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -108,13 +110,13 @@ class Endpoint:
         The protocol's messages. Any other message closes the connection.
     deliver
         Called as ``deliver(peer, message, receipt)`` for each message, in order. The frame is
-        acknowledged only after :meth:`acknowledge` of the receipt, so a step that was not
-        carried out is sent again.
+        acknowledged only after :meth:`acknowledge` of the receipt, so a message that was not fully
+        processed is sent again.
     guest_roles
         Roles admitted without being in the directory; they must dial.
     audit
         Called for each connection, rejection and disconnection;
-        :meth:`veilgrid.runtime.audit_log.AuditLog.write` fits.
+        for example :meth:`veilgrid.runtime.audit_log.AuditLog.write`.
     run
         The run that this process takes part in. Peers in another run are rejected.
     signer
@@ -238,12 +240,13 @@ class Endpoint:
         return self._signer.sign(_KEY_PROOF_DOMAIN, credentials.public_key())
 
     async def connected(self, timeout_s: float, among: Iterable[NodeId] | None = None) -> None:
-        """Wait until every peer of the directory, or of it those in ``among``, is connected.
+        """Wait until all peers of the directory are connected, or only those in ``among``.
 
         Raises
         ------
         HandshakeFailed
-            A peer could not prove who it is, or refused us, and did not recover in time.
+            A peer could not be authenticated, or rejected this process, and did not recover in
+            time.
         Unreachable
             A peer did not answer in time.
         """
@@ -292,9 +295,9 @@ class Endpoint:
     # -- sending ---------------------------------------------------------------------------------
 
     def send(self, to: NodeId, message: Any) -> None:
-        """Queue ``message``; it leaves at the next :meth:`flush`.
+        """Queue ``message`` until the next :meth:`flush`.
 
-        A peer that is unknown, or whose queue is full, gets nothing; that is counted.
+        A message to an unknown peer, or to one whose queue is full, is dropped and counted.
 
         Raises
         ------
@@ -357,12 +360,12 @@ class Endpoint:
         return True
 
     def pause(self) -> None:
-        """Read nothing until :meth:`resume`: the driver is behind."""
+        """Stop reading until :meth:`resume`, because the driver cannot keep up."""
         for connection in self._connections:
             connection.pause("driver")
 
     def resume(self) -> None:
-        """Read again."""
+        """Resume reading."""
         for connection in list(self._connections):
             connection.resume("driver")
 
@@ -404,7 +407,7 @@ class Endpoint:
             task.add_done_callback(self._end_handshake)
 
     def _end_handshake(self, task: "asyncio.Task[None]") -> None:
-        """Close the socket of a task that was cancelled before it began; else TLS has taken it."""
+        """Close the plain socket, which is still open only if the task was cancelled early."""
         self._handshakes.pop(task).close()
 
     async def _admit_incoming(self, sock: socket.socket) -> None:
@@ -456,7 +459,7 @@ class Endpoint:
         )
 
     async def _dial(self, node: NodeId) -> None:
-        """Keep the link to ``node`` connected, with growing pauses between failures."""
+        """Keep the link to ``node`` connected, with exponential backoff after failures."""
         pause = self.limits.backoff_min_s
         while not self._is_closing:
             dialler, link, peer = self._diallers[node], self._links[node], self._peers[node]
@@ -468,7 +471,7 @@ class Endpoint:
                 if isinstance(error, HandshakeFailed):
                     self.metrics.handshakes_failed += 1
                 if not isinstance(link.failure, OtherRun):
-                    link.failure = error  # A peer from another run keeps that reason.
+                    link.failure = error  # A run mismatch remains the reported reason.
                 _log.info("cannot reach %s: %s", node, error)
             if connection is not None:
                 while not connection.is_closed:
@@ -528,20 +531,20 @@ class Endpoint:
             return
         ahead_s = hello.clock_s - self.clock() if hello.clock_s else 0.0
         if (problem := self._other_run(node, hello.run)) is not None:
-            if abs(ahead_s) >= CLOCK_DIFFERENCE_S:  # Then its gate closes at another time.
-                which = "ahead" if ahead_s > 0 else "behind"
-                problem += f"; its clock is {abs(ahead_s):.0f} s {which}"
+            if abs(ahead_s) >= CLOCK_DIFFERENCE_S:  # This may be why it is in another run.
+                direction = "ahead" if ahead_s > 0 else "behind"
+                problem += f"; its clock is {abs(ahead_s):.0f} s {direction}"
             if not isinstance(link.failure, OtherRun):
                 self._audit("refused", reason=problem)
             link.failure = OtherRun(problem)
             connection.close(problem, link.failure)
             return
         link.clock_ahead_s = ahead_s
-        former = link.connection
+        previous = link.connection
         link.connection = None
-        if former is not None:
-            former.link = None
-            former.close("replaced by a newer connection")
+        if previous is not None:
+            previous.link = None
+            previous.close("replaced by a newer connection")
         link.resume(self._incarnation, hello)
         link.failure = None
         link.connection, connection.link = connection, link
@@ -565,7 +568,7 @@ class Endpoint:
             return None
         if own_run.name != peer_run.name:
             return f"{node} takes part in {peer_run.name!r}, this process in {own_run.name!r}"
-        return f"{node} has other files of {own_run.name!r} than this process"
+        return f"{node} and this process have different files for {own_run.name!r}"
 
     def lost(self, connection: Connection, reason: str, failure: TransportError | None) -> None:
         """Handle a closed connection."""

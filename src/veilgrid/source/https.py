@@ -1,4 +1,7 @@
-"""A persistent JSON-over-HTTPS connection to a committee's coordinator."""
+"""A persistent JSON-over-HTTPS connection to a committee's coordinator.
+
+The committee is the MPC service to which a data source, such as a meter, sends its readings.
+"""
 
 import http.client
 import selectors
@@ -14,12 +17,14 @@ from veilgrid.source.messages import Answer
 REQUEST_S: Final = 60.0
 T = TypeVar("T")
 
-_Selector = getattr(selectors, "PollSelector", selectors.SelectSelector)  # They open no file.
-_context_for = cache(trusting)  # One for all sources of a gateway.
+_Selector = getattr(
+    selectors, "PollSelector", selectors.SelectSelector
+)  # These need no descriptor.
+_context_for = cache(trusting)  # All sources of a gateway share one TLS context.
 
 
 class CoordinatorConnection:
-    """Connects on first use and verifies the coordinator's identity before sending anything.
+    """A connection that opens on first use and authenticates the coordinator before sending.
 
     Parameters
     ----------

@@ -1,4 +1,9 @@
-"""A source's key file, which holds its private keys and the rounds that it has used."""
+"""A source's key file, which holds its private keys and the rounds that it has used.
+
+A *source* is a meter or another device that sends secret-shared readings to an MPC committee, at
+most one for each round of a query. It registers keys once for each *scope*, which identifies the
+parties and the input encoding.
+"""
 
 import hmac
 import itertools
@@ -33,7 +38,7 @@ class RegisteredKeys(msgspec.Struct, frozen=True, tag="Registered"):
 
 
 class RoundUsed(msgspec.Struct, frozen=True, tag="Sent"):
-    """Journal record that a round is used; two messages in one round would leak a difference."""
+    """Journal record that a round is used. Two messages in it would leak their difference."""
 
     number: int
     question: str = ""
@@ -68,14 +73,14 @@ class OwnKeys:
                     seed = stored
                 case RegisteredKeys(scope):
                     self._registered[scope] = record
-                case RoundUsed(number, question):
-                    self._last[question] = max(self.last(question), number)
+                case RoundUsed(number, query):
+                    self._last[query] = max(self.last(query), number)
         if not seed:
             seed = secrets.token_bytes(KEY_LENGTH)
             self._persist(SigningSeed(seed))
         elif len(self._journal.records) > _RECORDS_MAX:
-            sent = [RoundUsed(number, question) for question, number in self._last.items()]
-            self._journal.compact([SigningSeed(seed), *self._registered.values(), *sent])
+            used_rounds = [RoundUsed(number, query) for query, number in self._last.items()]
+            self._journal.compact([SigningSeed(seed), *self._registered.values(), *used_rounds])
         self.signer = Signer(Secret(seed))
 
     def close(self) -> None:
@@ -83,7 +88,7 @@ class OwnKeys:
         self._journal.close()
 
     def last(self, question: str) -> int:
-        """Return the last round of a question in which something may have been sent."""
+        """Return the last round of a query in which something may have been sent."""
         return self._last.get(question, 0)
 
     def draws(self, scope: bytes) -> Callable[[int], bytes]:
@@ -93,11 +98,11 @@ class OwnKeys:
         """
         seed, numbers = self.signer.seed.reveal_to("own keys"), itertools.count()
 
-        def draw(length: int) -> bytes:
+        def generate(length: int) -> bytes:
             label = b"veilgrid source key %d|" % next(numbers)
             return hmac.digest(seed, label + scope, "sha256")[:length]
 
-        return draw
+        return generate
 
     def registered(self, scope: bytes) -> RegisteredKeys | None:
         """Return the keys that the parties of a scope have acknowledged, if any."""

@@ -1,5 +1,9 @@
 """The messages between sources and a committee, and the statements that they sign.
 
+A *source* is a meter or another device that sends secret-shared readings. The *committee* is the
+MPC service that computes one result from them in each *round* of a query, and its coordinator
+relays all messages. A source first registers keys for a *scope* (:func:`scope_of`).
+
 Messages are JSON over HTTPS, with byte strings in base64. Statements are msgpack arrays, signed
 with Ed25519 in the encoding of :func:`veilgrid.signature.canonical`.
 """
@@ -30,7 +34,7 @@ class ReadingForm(msgspec.Struct, frozen=True):
     scale
         Fixed-point units per unit of the reading.
     usual
-        The typical value by which the reading is first divided; 1 without baselines.
+        The source's typical value, by which the reading is first divided; 1 if there is none.
     lower
         The lower bound, in fixed-point units.
     weights
@@ -105,6 +109,8 @@ class RoundOffer(msgspec.Struct, frozen=True, omit_defaults=True):
 
     Attributes
     ----------
+    closes_in_s, every_s
+        The time until the round stops accepting readings, and the interval between rounds.
     form, order
         The encoding of a reading or of a market order; exactly one is set.
     hold_s
@@ -168,7 +174,7 @@ class Reading(msgspec.Struct, frozen=True):
 
 
 class Asking(msgspec.Struct, frozen=True):
-    """A signed request: a member's for a result or the list of sources, or a source's to leave.
+    """A member's request for a result or for the list of sources, or a source's request to leave.
 
     Attributes
     ----------
@@ -184,19 +190,22 @@ class Asking(msgspec.Struct, frozen=True):
 
 
 class Answer(msgspec.Struct, frozen=True):
-    """The response to a source; ``figure`` is an encoded :class:`SignedFigure` or empty.
+    """The coordinator's response to a source.
 
     Attributes
     ----------
     reason
         ``registered``, ``unregistered``, ``late``, ``again`` (the round is repeated after a party
-        failed), ``figure``, ``none`` (the interval has no result), or the cause of a rejection.
+        failed), ``"figure"`` (there is a result), ``none`` (the interval has no result), or the
+        cause of a rejection.
     detail
         A human-readable explanation.
+    figure
+        An encoded :class:`SignedFigure`, or empty.
     receipts
         With ``registered``: each member's signed acknowledgement of the keys, in order.
     summary, pages
-        These replace a long ``figure``; see :mod:`veilgrid.source.result_page`.
+        These replace a long ``signed_result``; see :mod:`veilgrid.source.result_page`.
     """
 
     reason: str
@@ -223,7 +232,7 @@ class SignedFigure(msgspec.Struct, frozen=True):
 
 
 def scoped(committee: str, question: str) -> str:
-    """Return the name under which statements about one question of a committee are signed."""
+    """Return the name under which statements about one query of a committee are signed."""
     return f"{committee}/{question}" if question else committee
 
 
@@ -244,7 +253,7 @@ def statement(committee: str, *about: Any) -> bytes:
 
 
 def sign_request(committee: str, domain: str, signer: Signs, sender: str, time_s: int) -> Asking:
-    """Return a signed request; the domain says what it asks for."""
+    """Return a signed request; the signature's domain determines what is requested."""
     return Asking(sender, time_s, sign_statement(committee, domain, signer, sender, time_s))
 
 
@@ -289,9 +298,9 @@ def mark_of(correction: bytes) -> str:
 
 
 def is_vouched(committee: str, opening: Opening, keys: tuple[bytes, ...], degree: int) -> bool:
-    """Return whether more parties than may be corrupt take part in this round.
+    """Return whether more parties than may be corrupt have signed a round's announcement.
 
-    One of them is honest then, and has checked why anybody is left out [mpc 11.2].
+    At least one of them is then honest, and has verified why any party is excluded [mpc 11.2].
     """
     encoded = statement(committee, *about_opening(opening))
     indices = {
@@ -310,7 +319,7 @@ def sign_statement(committee: str, domain: str, signer: Signs, *about: Any) -> b
 
 
 def signers_of(line: SignedFigure, keys: Mapping[str, bytes], domain: str = FIGURE) -> list[str]:
-    """Return which of these parties have signed a figure."""
+    """Return which of these parties have signed a result."""
     content = bytes(line.figure)
     signers = []
     for party, text in line.signatures.items():

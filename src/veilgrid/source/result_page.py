@@ -1,7 +1,12 @@
 """Split a long result into pages, so that a response does not grow with the number of sources.
 
 The per-source entries are distributed over pages by hash. The parties sign a summary with all other
-fields and each page's digest. A source receives the summary and the pages for its name and message.
+fields and each page's digest. A source receives the summary and the pages for its name and for the
+hash of its message.
+
+A *source* is a device that sends readings to the MPC committee. The per-source entries of a result
+are ``rejected`` (readings that did not count), ``renewed`` (hashes of the messages that were newly
+accepted), ``awards`` (masked traded quantities) and ``standings`` (reputations).
 """
 
 import hashlib
@@ -20,24 +25,26 @@ _LISTED: Final = ("rejected", "renewed", "awards", "standings")
 
 
 def page_of(key: str, count: int) -> int:
-    """Return on which of so many pages a source's name or a message's mark is listed."""
+    """Return the index of the page that lists a source's name or a message's hash."""
     return zlib.crc32(key.encode()) % count
 
 
 @lru_cache(maxsize=4)
 def paginate(figure: bytes) -> tuple[bytes, tuple[str, ...]]:
     """Return the summary and pages of a result; both are empty if it is short."""
-    whole = json.loads(figure)
-    listed = {name: whole.pop(name) for name in _LISTED if name in whole}
-    total = sum(map(len, listed.values()))
+    fields = json.loads(figure)
+    per_source = {name: fields.pop(name) for name in _LISTED if name in fields}
+    total = sum(map(len, per_source.values()))
     if total <= ENTRIES_MAX:
         return b"", ()
-    pages: list[dict[str, Any]] = [{name: {} for name in listed} for _ in range(math.isqrt(total))]
-    for name, entries in listed.items():
+    pages: list[dict[str, Any]] = [
+        {name: {} for name in per_source} for _ in range(math.isqrt(total))
+    ]
+    for name, entries in per_source.items():
         for key, value in _by_key(name, entries).items():
             pages[page_of(key, len(pages))][name][key] = value
     texts = tuple(map(json.dumps, pages))
-    return json.dumps({**whole, "pages": list(map(_digest, texts))}).encode(), texts
+    return json.dumps({**fields, "pages": list(map(_digest, texts))}).encode(), texts
 
 
 def _by_key(name: str, entries: Any) -> Mapping[str, Any]:
@@ -57,17 +64,17 @@ def excerpt_of(
     """Return the result with only one source's entries; None if the pages do not match."""
     if tuple(map(_digest, pages)) != pages_for(summary["pages"], source, mark):
         return None
-    figure = {name: value for name, value in summary.items() if name != "pages"}
-    by_source, by_mark = map(json.loads, pages)
+    result = {name: value for name, value in summary.items() if name != "pages"}
+    by_source, by_hash = map(json.loads, pages)
     for name, entries in by_source.items():
         own_entries = {key: value for key, value in entries.items() if key == source}
         if name == "rejected":
-            figure[name] = [{"source": source, "reason": reason} for reason in own_entries.values()]
+            result[name] = [{"source": source, "reason": reason} for reason in own_entries.values()]
         elif name == "renewed":
-            figure[name] = [mark] if mark in by_mark[name] else []
+            result[name] = [mark] if mark in by_hash[name] else []
         else:
-            figure[name] = own_entries
-    return {**figure, "excerpt": True}
+            result[name] = own_entries
+    return {**result, "excerpt": True}
 
 
 def _digest(page: str) -> str:

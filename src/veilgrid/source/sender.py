@@ -1,4 +1,9 @@
-"""The source's client: register keys, send one message per round and verify the result."""
+"""The source's client: register keys, send one message per round and verify the result.
+
+A *source* is a meter or another device. It sends secret-shared readings to a *committee* of MPC
+parties, which computes one result in each round of a query. A committee may *hold* a reading, that
+is reuse it in later rounds until it expires or is replaced.
+"""
 
 import contextlib
 import json
@@ -38,7 +43,7 @@ _ATTEMPTS: Final = 5
 
 @dataclass(frozen=True, slots=True)
 class Result:
-    """The outcome of sending a reading.
+    """The outcome of sending a reading. The field names are the JSON keys of ``veilgrid send``.
 
     Attributes
     ----------
@@ -47,8 +52,8 @@ class Result:
     reason
         Why it does not; otherwise empty.
     figure
-        The signed result; empty if the round has none. If it has the key ``excerpt``, its lists
-        contain only this source's entries.
+        The round's result (its aggregate) as the parties signed it; empty if the round has none. If
+        it has the key ``excerpt``, its lists contain only this source's entries.
     line
         The result with its signatures, as in the results log; empty for an excerpt.
     question
@@ -98,7 +103,7 @@ def read_invitation(path: Path) -> wire.Invitation:
         raise SetupError(f"{path} cannot be read ({error.strerror})") from None
     except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
         advice = "`veilgrid committee init` writes one for each source"
-        raise ConfigError([Finding(str(path), "is no invitation", advice)]) from None
+        raise ConfigError([Finding(str(path), "is not an invitation", advice)]) from None
     if invitation.format != FORMAT:
         problem = f"has format {invitation.format}, this version reads {FORMAT}"
         raise ConfigError([Finding(str(path), problem, "ask for a new one")])
@@ -121,9 +126,9 @@ def leave_committee(invitation: wire.Invitation) -> None:
     )
     address = invitation.host, invitation.port, invitation.coordinator
     with contextlib.closing(CoordinatorConnection(*address, invitation.authority)) as connection:
-        answer = connection.ask("POST", "/leave", request, wire.Answer)
-    if answer is None or answer.reason != "left":
-        raise ConfigError([Finding(source, answer.detail if answer else "there is no answer")])
+        response = connection.ask("POST", "/leave", request, wire.Answer)
+    if response is None or response.reason != "left":
+        raise ConfigError([Finding(source, response.detail if response else "no response")])
 
 
 class Sender:
@@ -179,14 +184,14 @@ class Sender:
             self._own.close()
 
     def questions(self, wait_s: float) -> dict[str, str]:
-        """Return in which questions this source takes part, and the function of each.
+        """Return the queries in which this source takes part, each with the function it computes.
 
         Raises
         ------
         Unreachable
             The coordinator did not answer for ``wait_s``.
         ConfigError
-            It does not know this source.
+            The coordinator does not know this source.
         """
         deadline = time.monotonic() + wait_s
         while True:
@@ -209,7 +214,7 @@ class Sender:
     # -- one reading ------------------------------------------------------------------------------
 
     def offer(self, wait_s: float) -> wire.RoundOffer:
-        """Wait for a round that takes readings and in which this source has sent nothing.
+        """Wait for a round that accepts readings and in which this source has sent nothing.
 
         Raises
         ------
@@ -234,36 +239,35 @@ class Sender:
                 self._notify("waiting for the next round")
                 continue
             degree = self.invitation.degree
-            if response.opening.number <= self.last:  # Two messages would show their difference.
+            if response.opening.number <= self.last:  # Two messages would leak their difference.
                 reason = f"round {response.opening.number} is offered after round {self.last}"
             elif wire.is_vouched(self._committee, response.opening, self._parties, degree):
                 return response
             else:
-                reason = (
-                    f"round {response.opening.number} is not signed by more than {degree} parties"
-                )
+                number = response.opening.number
+                reason = f"round {number} is not signed by more than {degree} parties"
             self._notify(f"{reason}; nothing is sent")
             time.sleep(min(_AGAIN_S, max(deadline - time.monotonic(), 0.0)))
         raise Unreachable(f"{reason} within {wait_s:g} s; is the committee running?")
 
     def send(self, offer: wire.RoundOffer, reading: float | Order) -> Result | None:
-        """Send a reading in the round that was offered; None if it has to go into the next one.
+        """Send a reading, or a market order, in the offered round.
 
-        In a market it is an order.
+        The result is None if it has to be sent again in the next round.
 
         Raises
         ------
         ConfigError
-            The parties do not take this source's keys.
+            The parties reject this source's keys.
         """
-        began, self.is_held = time.monotonic(), False
+        started_s, self.is_held = time.monotonic(), False
         try:
             keys = self._ensure_registered(offer)
         except Unreachable as error:
             self._notify(f"{error}; the reading goes into the next round")
             return None
-        if time.monotonic() - began >= offer.closes_in_s and not offer.hold_s:
-            self._notify("the parties have its keys now; the reading goes into the next round")
+        if time.monotonic() - started_s >= offer.closes_in_s and not offer.hold_s:
+            self._notify("the keys are now registered; the reading goes into the next round")
             return None
         number, session = offer.opening.number, offer.opening.session
         self.last = number
@@ -271,56 +275,57 @@ class Sender:
         elements = _encode_input(offer, reading)
         source = self.invitation.source
         submission = submission_of(session, source, elements, dict(keys.masters), keys.codes)
-        about = wire.about_reading(submission)
-        signature = wire.sign_statement(self._committee, wire.READING, self._own.signer, *about)
+        fields = wire.about_reading(submission)
+        signature = wire.sign_statement(self._committee, wire.READING, self._own.signer, *fields)
         wait_s = offer.closes_in_s + REQUEST_S + (offer.every_s if offer.hold_s else 0)
         try:
             path = self._path("/reading", excerpt=1)
-            answer = self._post_with_retries(path, wire.Reading(submission, signature), wait_s)
+            response = self._post_with_retries(path, wire.Reading(submission, signature), wait_s)
         except Unreachable as error:
-            return Result(number, False, f"{error}; the reading may have counted all the same")
-        match answer.reason:
+            return Result(number, False, f"{error}; the reading may still have been counted")
+        match response.reason:
             case "figure":
-                result = self._read(number, answer, wire.mark_of(submission.correction))
+                result = self._read(number, response, wire.mark_of(submission.correction))
                 padded = result.figure.get("awards", {}).get(source)
                 if offer.order is None or padded is None:
                     return result
                 seeds = session, len(elements), dict(keys.masters)
                 return replace(result, award=award_of(offer.order, bytes.fromhex(padded), *seeds))
             case "again":
-                self._notify(answer.detail)
+                self._notify(response.detail)
                 return None
             case "unregistered":
                 self._own.forget(keys.scope)
-                self._notify(answer.detail)
+                self._notify(response.detail)
                 return None
             case _:
-                return Result(number, False, f"{answer.reason}: {answer.detail}")
+                return Result(number, False, f"{response.reason}: {response.detail}")
 
     def rest(
         self, offer: wire.RoundOffer, has_changed: Callable[[], bool], look_s: float | None = None
     ) -> None:
         """Wait until the held reading changes, is about to expire or is lost by the parties.
 
-        ``has_changed`` is called every ``look_s`` seconds, by default at least twice per interval.
+        ``has_changed`` is called every ``check_interval_s``, by default at least twice per
+        interval.
         """
         # Random jitter keeps sources that started together from polling and resending at once.
-        part, now = secrets.SystemRandom().uniform(0.5, 0.9), time.monotonic()
-        deadline = now + part * (offer.hold_s - 2 * offer.every_s)
+        jitter, now = secrets.SystemRandom().uniform(0.5, 0.9), time.monotonic()
+        deadline = now + jitter * (offer.hold_s - 2 * offer.every_s)
         look_s = look_s or min(offer.every_s / 2, _LOOK_S)
-        ask_s = part * (offer.ask_s or offer.every_s)
-        look_at, ask_at = now + look_s, now + ask_s
-        while (due := min(look_at, ask_at)) < deadline:
+        poll_interval_s = jitter * (offer.ask_s or offer.every_s)
+        check_at, poll_at = now + look_s, now + poll_interval_s
+        while (due := min(check_at, poll_at)) < deadline:
             if self._closed.wait(due - time.monotonic()):
                 return
-            if due == look_at:
+            if due == check_at:
                 if has_changed():
                     return
-                look_at = time.monotonic() + look_s
+                check_at = time.monotonic() + look_s
             elif self._has_lapsed():
                 return
             else:
-                ask_at = time.monotonic() + ask_s
+                poll_at = time.monotonic() + poll_interval_s
 
     def _has_lapsed(self) -> bool:
         try:
@@ -333,58 +338,60 @@ class Sender:
         """Verify the parties' signatures on a result and extract this source's outcome."""
         invitation = self.invitation
         line, domain = answer.figure, wire.FIGURE if answer.figure else SUMMARY
-        figure, signers = _decode_signed(line or answer.summary, domain, invitation.parties)
-        unsigned = f"the answer is not signed by more than {invitation.degree} parties"
+        result, signers = _decode_signed(line or answer.summary, domain, invitation.parties)
+        not_signed = f"the response is not signed by more than {invitation.degree} parties"
         if len(signers) <= invitation.degree:
-            return Result(number, False, unsigned)
-        figure = figure if line else excerpt_of(figure, answer.pages, invitation.source, mark) or {}
-        if not figure:
-            return Result(number, False, unsigned)
-        if "renewed" in figure:  # What is held counts from the next round on if it came late.
-            number = max(number, figure["round"])
-        about = figure["committee"], figure.get("question", ""), figure["round"]
-        if about != (invitation.committee, self.question, number):
-            return Result(number, False, unsigned)
-        self.is_held = mark in figure.get("renewed", ())
-        if "withheld" in figure:
-            return Result(number, False, figure["withheld"], figure, line)
-        if mark not in figure.get("renewed", [mark]):
-            return Result(number, False, "the result does not include this message", figure, line)
-        reasons = {entry["source"]: entry["reason"] for entry in figure.get("rejected", [])}
+            return Result(number, False, not_signed)
+        result = result if line else excerpt_of(result, answer.pages, invitation.source, mark) or {}
+        if not result:
+            return Result(number, False, not_signed)
+        if "renewed" in result:  # A held reading that came late counts from the next round on.
+            number = max(number, result["round"])
+        subject = result["committee"], result.get("question", ""), result["round"]
+        if subject != (invitation.committee, self.question, number):
+            return Result(number, False, not_signed)
+        self.is_held = mark in result.get("renewed", ())
+        if "withheld" in result:
+            return Result(number, False, result["withheld"], result, line)
+        if mark not in result.get("renewed", [mark]):
+            return Result(number, False, "the result does not include this message", result, line)
+        reasons = {entry["source"]: entry["reason"] for entry in result.get("rejected", [])}
         reason = reasons.get(invitation.source, "")
-        return Result(number, not reason, reason, figure, line)
+        return Result(number, not reason, reason, result, line)
 
     # -- keys -------------------------------------------------------------------------------------
 
     def _ensure_registered(self, offer: wire.RoundOffer) -> RegisteredKeys:
         """Return the keys for a round's parties, registering them on first use."""
-        invitation, opening = self.invitation, offer.opening
-        members, degree = opening.members, opening.degree
-        form = offer.form or offer.order
-        scope = wire.scope_of(self._committee, members, degree, form)
-        known = self._own.registered(scope)
-        if known is not None:
-            return known
-        boxes = [
+        invitation, announcement = self.invitation, offer.opening
+        members, degree = announcement.members, announcement.degree
+        encoding = offer.form or offer.order
+        scope = wire.scope_of(self._committee, members, degree, encoding)
+        registered = self._own.registered(scope)
+        if registered is not None:
+            return registered
+        encryption_keys = [
             bytes(VerifyKey(self._parties[party_index - 1]).to_curve25519_public_key())
             for party_index in members
         ]
-        source, draw = invitation.source, self._own.draws(scope + b"".join(boxes))
+        source, generate_key = invitation.source, self._own.draws(scope + b"".join(encryption_keys))
         signer = self._own.signer
-        registration, masters, codes = register(scope, source, degree, boxes, signer, draw)
+        registration, master_seeds, mac_keys = register(
+            scope, source, degree, encryption_keys, signer, generate_key
+        )
         inviter = Signer(Secret(bytes.fromhex(invitation.key)))
-        about = source, signer.verify_key
-        signature = wire.sign_statement(self._committee, wire.ENROLMENT, inviter, *about)
+        fields = source, signer.verify_key
+        signature = wire.sign_statement(self._committee, wire.ENROLMENT, inviter, *fields)
         enrolment = wire.Enrolment(source, signer.verify_key, signature)
-        joining = wire.Joining(members, degree, enrolment, registration)
-        answer = self._post_with_retries(self._path("/join"), joining)
-        if answer.reason == "busy":
-            raise Unreachable(answer.detail)
-        if answer.reason != "registered":
-            raise ConfigError([Finding(source, answer.detail or answer.reason)])
-        if not wire.is_received(self._committee, joining, answer.receipts, self._parties):
-            raise Unreachable("not every party has signed that it has this source's keys")
-        keys = RegisteredKeys(scope, tuple(masters.items()), tuple(codes))
+        request = wire.Joining(members, degree, enrolment, registration)
+        response = self._post_with_retries(self._path("/join"), request)
+        if response.reason == "busy":
+            raise Unreachable(response.detail)
+        if response.reason != "registered":
+            raise ConfigError([Finding(source, response.detail or response.reason)])
+        if not wire.is_received(self._committee, request, response.receipts, self._parties):
+            raise Unreachable("not every party has acknowledged this source's keys")
+        keys = RegisteredKeys(scope, tuple(master_seeds.items()), tuple(mac_keys))
         self._own.register(keys)
         return keys
 
@@ -399,7 +406,7 @@ class Sender:
 
     def _post_with_retries(self, path: str, message: Any, wait_s: float = REQUEST_S) -> wire.Answer:
         """POST a message and resend the same bytes after a failure; they count once."""
-        reason = Unreachable(f"{self.invitation.coordinator} gives no answer")
+        reason = Unreachable(f"{self.invitation.coordinator} does not respond")
         for _ in range(_ATTEMPTS):
             try:
                 response = self._line.ask("POST", path, message, wire.Answer, wait_s)
@@ -431,6 +438,6 @@ def _encode_input(offer: wire.RoundOffer, value: float | Order) -> list[int]:
     if offer.order is not None and isinstance(value, Order):
         return elements_of_order(offer.order, value.quantity, value.price)
     if offer.form is None or isinstance(value, Order):
-        problem = "takes orders" if offer.order else "takes readings"
-        raise ConfigError([Finding("the question", problem, "send one")])
+        expected = "an order" if offer.order else "a reading"
+        raise ConfigError([Finding("the query", f"expects {expected}", f"send {expected}")])
     return elements_of(offer.form, value)

@@ -1,7 +1,10 @@
 """Encode and secret-share a source's reading, in pure Python.
 
-It produces the same bytes as the array-based :mod:`veilgrid.mpc.inputs.registered_keys`. A test
-compares the two, and tests/vectors/source.json pins both.
+A *source* is a meter or another device that sends readings to an MPC committee. It has one master
+seed for each set of ``n - degree`` parties, and sends its input minus the expanded seeds.
+
+This module produces the same bytes as the array-based :mod:`veilgrid.mpc.inputs.registered_keys`. A
+test compares the two, and tests/vectors/source.json pins both.
 """
 
 import hashlib
@@ -33,8 +36,10 @@ _STEPS_MAX: Final = 2.0**52
 
 def elements_of(form: ReadingForm, reading: float) -> list[int]:
     """Encode a reading as field elements; one outside its bounds fails validation."""
-    steps = reading / form.usual * form.scale
-    value = round(min(max(steps, -_STEPS_MAX), _STEPS_MAX)) if steps == steps else int(_STEPS_MAX)
+    scaled = reading / form.usual * form.scale
+    value = (
+        round(min(max(scaled, -_STEPS_MAX), _STEPS_MAX)) if scaled == scaled else int(_STEPS_MAX)
+    )
     elements = _bits(form.weights, value - form.lower)
     if not form.edges:
         return elements
@@ -54,23 +59,30 @@ def elements_of_order(form: OrderForm, quantity: float, price: float) -> list[in
     A limit outside the price range is clamped to it, or makes the order empty if it could never
     trade.
     """
-    is_buy, last = quantity > 0, sum(form.price)
-    steps = round(min(abs(quantity) * form.scale, _STEPS_MAX))
+    is_buy, tick_max = quantity > 0, sum(form.price)
+    quantity_units = round(min(abs(quantity) * form.scale, _STEPS_MAX))
     exact = (Fraction(str(price)) - Fraction(str(form.lower))) / Fraction(str(form.step))
     tick = math.floor(exact) if is_buy else math.ceil(exact)
-    if (tick < 0) if is_buy else (tick > last):
-        steps = 0
-    tick = min(max(tick, 0), last)
-    active, other = _order(form, steps, tick, is_buy=is_buy), _order(form, 0, 0, is_buy=not is_buy)
+    if (tick < 0) if is_buy else (tick > tick_max):
+        quantity_units = 0
+    tick = min(max(tick, 0), tick_max)
+    active, other = (
+        _order(form, quantity_units, tick, is_buy=is_buy),
+        _order(form, 0, 0, is_buy=not is_buy),
+    )
     return active + other if is_buy else other + active
 
 
 def _order(form: OrderForm, steps: int, tick: int, *, is_buy: bool) -> list[int]:
     digits = [tick // RADIX**k % RADIX for k in reversed(range(form.digits))]
-    hot = [[int(k == digit) for k in range(RADIX)] for digit in digits]
+    one_hot = [[int(k == digit) for k in range(RADIX)] for digit in digits]
     elements = _bits(form.buy if is_buy else form.sell, steps)
-    elements += hot[0] + [steps * element for element in hot[0]]
-    return [*elements, *(element for row in hot[1:] for element in row), *_bits(form.price, tick)]
+    elements += one_hot[0] + [steps * element for element in one_hot[0]]
+    return [
+        *elements,
+        *(element for row in one_hot[1:] for element in row),
+        *_bits(form.price, tick),
+    ]
 
 
 def award_of(
@@ -92,8 +104,8 @@ def award_of(
         pad += _stream(_seed(session, members, master), members, size + 1)[-1]
     scaled = (int.from_bytes(padded, "little") - pad) % PRIME
     scaled = scaled if scaled <= PRIME // 2 else scaled - PRIME
-    steps = abs(scaled) // AWARD_PARTS
-    return (steps if scaled > 0 else -steps) / form.scale
+    quantity_units = abs(scaled) // AWARD_PARTS
+    return (quantity_units if scaled > 0 else -quantity_units) / form.scale
 
 
 def _bits(weights: Sequence[int], rest: int) -> list[int]:
@@ -120,18 +132,18 @@ def register(
     draw: Callable[[int], bytes],
 ) -> tuple[SourceRegistration, dict[Members, bytes], list[bytes]]:
     """Create a registration; also return the master seeds and MAC keys to persist."""
-    masters = {members: draw(_KEY) for members in sets_of(len(box_keys), degree)}
-    codes = [draw(_KEY) for _ in box_keys]
-    boxes = [
+    master_seeds = {members: draw(_KEY) for members in sets_of(len(box_keys), degree)}
+    mac_keys = [draw(_KEY) for _ in box_keys]
+    ciphertexts = [
         SealedBox(PublicKey(key)).encrypt(
-            b"".join([seed for members, seed in masters.items() if party in members])
-            + codes[party - 1]
+            b"".join([seed for members, seed in master_seeds.items() if party in members])
+            + mac_keys[party - 1]
         )
         for party, key in enumerate(box_keys, 1)
     ]
-    plain = SourceRegistration(scope, source, boxes, b"")
-    signature = signer.sign(_REGISTRATION, msgspec.msgpack.encode(plain))
-    return msgspec.structs.replace(plain, signature=signature), masters, codes
+    unsigned = SourceRegistration(scope, source, ciphertexts, b"")
+    signature = signer.sign(_REGISTRATION, msgspec.msgpack.encode(unsigned))
+    return msgspec.structs.replace(unsigned, signature=signature), master_seeds, mac_keys
 
 
 def submission_of(
@@ -141,22 +153,22 @@ def submission_of(
     masters: Mapping[Members, bytes],
     codes: Sequence[bytes],
 ) -> SourceSubmission:
-    """Create a session's message. Never call this twice for one session and seeds."""
-    rest, commitments = list(elements), []
+    """Create a session's message. Never call this twice with the same session and seeds."""
+    differences, commitments = list(elements), []
     for members, master in masters.items():
         seed = _seed(session, members, master)
-        for k, mask in enumerate(_stream(seed, members, len(rest))):
-            rest[k] -= mask
+        for k, mask in enumerate(_stream(seed, members, len(differences))):
+            differences[k] -= mask
         commitments.append(_commitment(session, source.encode(), members, seed))
-    correction = b"".join([(element % PRIME).to_bytes(16, "little") for element in rest])
-    label = f"keyed {len(rest)}"
+    correction = b"".join([(element % PRIME).to_bytes(16, "little") for element in differences])
+    label = f"keyed {len(differences)}"
     head = msgspec.msgpack.encode((session, source, label))
     authenticated = head + correction + b"".join(commitments)
-    boxes = [
+    macs = [
         hashlib.blake2b(authenticated, key=key, digest_size=_KEY, person=b"veilgrid mpc 1").digest()
         for key in codes
     ]
-    return SourceSubmission(session, source, label, correction, commitments, boxes, b"")
+    return SourceSubmission(session, source, label, correction, commitments, macs, b"")
 
 
 def _seed(session: bytes, members: Members, master: bytes) -> bytes:

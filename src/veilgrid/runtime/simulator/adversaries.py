@@ -117,7 +117,7 @@ class TwoFaced:
 
     Parameters
     ----------
-    fooled
+    deceived
         The peers that receive the modified version.
     """
 
@@ -136,7 +136,7 @@ class TwoFaced:
 
     def handle(self, event: Event) -> list[Effect]:
         """Modify this step's messages to the deceived peers."""
-        lies: dict[int, Any] = {}
+        modified: dict[int, Any] = {}
         effects: list[Effect] = []
         for effect in self._machine.handle(event):
             if (
@@ -145,16 +145,16 @@ class TwoFaced:
                 and (not self._kinds or isinstance(effect.message, self._kinds))
             ):
                 key = id(effect.message)
-                if key not in lies:
-                    lies[key] = self._mutate(self._rng, effect.message)
-                effects.append(Send(effect.to, lies[key]))
+                if key not in modified:
+                    modified[key] = self._mutate(self._rng, effect.message)
+                effects.append(Send(effect.to, modified[key]))
             else:
                 effects.append(effect)
         return effects
 
 
 class Twins:
-    """Run two honest copies under one name, each connected to a subset of the peers.
+    """The "Twins" attack: two honest copies run under one name, each with some of the peers.
 
     Every message is one that correct code would send on other inputs, so this adversary finds bugs
     that random tampering misses.
@@ -177,14 +177,14 @@ class Twins:
             case Received(sender):
                 return [
                     effect
-                    for which, side in enumerate(self._sides)
-                    if sender in side
-                    for effect in self._step_twin(which, event)
+                    for copy_index, peers in enumerate(self._sides)
+                    if sender in peers
+                    for effect in self._step_twin(copy_index, event)
                 ]
             case TimerFired(name) if name[:2] in ("0:", "1:"):
                 return self._step_twin(int(name[0]), TimerFired(name[2:]))
-            case Computed((int() as which, job), value):
-                return self._step_twin(which, Computed(job, value))
+            case Computed((int() as copy_index, job), value):
+                return self._step_twin(copy_index, Computed(job, value))
         return [*self._step_twin(0, event), *self._step_twin(1, event)]
 
     def _step_twin(self, which: int, event: Event) -> list[Effect]:
@@ -210,7 +210,7 @@ class Rushing:
 
     Parameters
     ----------
-    patience_ns
+    timeout_ns
         The timeout after which it sends them anyway.
     """
 
@@ -243,7 +243,7 @@ class Rushing:
 
 
 def tampered(rng: random.Random, message: Any) -> Any:
-    """Return ``message`` with one field, at any depth, changed; its type stays."""
+    """Return a copy of ``message`` in which one field, at any depth, is changed."""
     if isinstance(message, msgspec.Struct):
         names = [name for name in message.__struct_fields__ if _is_mutable(getattr(message, name))]
         if not names:

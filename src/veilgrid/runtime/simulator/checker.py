@@ -68,9 +68,9 @@ class SameOutcomes(Checker):
         if key is None:
             return
         value = self._value(outcome)
-        first, chosen = self.chosen.setdefault(key, (node, value))
-        if chosen != value:
-            raise Violation(f"{first} and {node} decided differently about {key!r}")
+        first_node, first_value = self.chosen.setdefault(key, (node, value))
+        if first_value != value:
+            raise Violation(f"{first_node} and {node} decided differently about {key!r}")
 
 
 class Durability(Checker):
@@ -123,15 +123,15 @@ class NoSecretOnWire(Checker):
 
     def __init__(self, canaries: Mapping[str, int | float | str | bytes]) -> None:
         self._forms = [
-            (name, form) for name, value in canaries.items() for form in canary_forms(value)
+            (name, encoding) for name, value in canaries.items() for encoding in canary_forms(value)
         ]
         self.frame_count = 0
 
     def sent(self, sender: NodeId, to: NodeId, message: Any, frame: bytes) -> None:
         """Scan the frame."""
         self.frame_count += 1
-        for name, form in self._forms:
-            if form in frame:
+        for name, encoding in self._forms:
+            if encoding in frame:
                 raise Violation(
                     f"canary {name} left {sender} for {to} in a {type(message).__name__}"
                 )
@@ -140,13 +140,14 @@ class NoSecretOnWire(Checker):
 def canary_forms(value: float | str | bytes) -> list[bytes]:
     """Return the encodings that would reveal ``value``: raw, text, hex and base64.
 
-    A canary has at least four bytes, a whole number at least 24 bits: less occurs by chance.
+    A canary must have at least four bytes, or 24 bits if it is an integer, because shorter ones
+    occur by chance.
     """
     if isinstance(value, int):
         is_long = value.bit_length() >= _BITS_MIN
     else:
         is_long = isinstance(value, float) or len(value) >= _FORM_LENGTH_MIN
-    invariant(is_long, "a canary is long enough to be told from chance")
+    invariant(is_long, "a canary is too long to occur by chance")
     raw: list[bytes] = []
     texts: list[str] = []
     if isinstance(value, bytes):
@@ -157,15 +158,15 @@ def canary_forms(value: float | str | bytes) -> list[bytes]:
         raw = [struct.pack(">d", value), struct.pack("<d", value), struct.pack("<f", value)]
         texts = [repr(value)]
     else:
-        least = max(1, (value.bit_length() + 8) // 8)
-        lengths = [length for length in (4, 8, 16) if length >= least] or [least]
+        length_min = max(1, (value.bit_length() + 8) // 8)
+        lengths = [length for length in (4, 8, 16) if length >= length_min] or [length_min]
         raw = [
             value.to_bytes(length, order, signed=True)
             for length in lengths
             for order in ("big", "little")
         ]
         texts = [str(value), f"{value:x}"]
-    forms = [*raw, *(text.encode() for text in texts)]
+    encodings = [*raw, *(text.encode() for text in texts)]
     for data in raw:
-        forms += [data.hex().encode(), base64.b64encode(data).rstrip(b"=")]
-    return [form for form in dict.fromkeys(forms) if len(form) >= _FORM_LENGTH_MIN]
+        encodings += [data.hex().encode(), base64.b64encode(data).rstrip(b"=")]
+    return [encoding for encoding in dict.fromkeys(encodings) if len(encoding) >= _FORM_LENGTH_MIN]

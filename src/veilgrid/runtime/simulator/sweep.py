@@ -1,7 +1,7 @@
 """Run a simulation with many seeds and report how to replay a failure [runtime 8.5].
 
-A simulation is a top-level function of a seed that builds a world, runs it, and returns it. Run
-one seed again with
+A simulation is a top-level function of a seed that builds a :class:`World`, runs it, and returns
+it. Run one seed again with
 
     python -m veilgrid.runtime.simulator package.module:function --seed 7
 """

@@ -47,17 +47,19 @@ class Weather:
     Attributes
     ----------
     loss_probability, repeat_probability, reorder_probability
-        For each message. A reordered message takes up to ``reorder_delay_max_ns`` longer.
+        The probabilities that a message is lost, duplicated or reordered. A reordered message takes
+        up to ``reorder_delay_max_ns`` longer.
     delay_min_ns, delay_max_ns
-        Uniform delay of each message.
+        The range of the uniformly distributed delay of each message.
     clock_skew
-        Each node's timers run faster or slower by up to this share.
+        Each node's timers run faster or slower by up to this fraction.
     partition_probability
         The probability, for each ``partition_interval_ns``, that the nodes are partitioned into two
         halves until the interval ends.
     crash_probability
-        At each persist point: half of the crashes lose the record (a torn tail), half come just
-        after it is durable; later effects of the step are lost in both.
+        The probability of a crash at each ``Persist`` effect. Half of these crashes lose the record
+        (a torn write), and half come just after it is durable. Later effects of the step are lost
+        in both cases.
     step_crash_probability
         The probability of a crash after each step.
     crashed_max
@@ -84,18 +86,18 @@ class Weather:
     def draw(cls, rng: random.Random, *, crashed_max: int = 1) -> "Weather":
         """Sample a fault model. Each kind of fault is absent in about a third of the samples."""
 
-        def some(high: float) -> float:
+        def zero_or_up_to(high: float) -> float:
             return 0.0 if rng.random() < 1 / 3 else high * rng.random()
 
         return cls(
-            loss_probability=some(0.3),
-            repeat_probability=some(0.3),
-            reorder_probability=some(0.3),
+            loss_probability=zero_or_up_to(0.3),
+            repeat_probability=zero_or_up_to(0.3),
+            reorder_probability=zero_or_up_to(0.3),
             delay_max_ns=MILLISECOND_NS * rng.choice([1, 10, 100]),
-            clock_skew=some(0.3),
-            partition_probability=some(0.5),
-            crash_probability=some(0.1) if crashed_max else 0.0,
-            step_crash_probability=some(0.005) if crashed_max else 0.0,
+            clock_skew=zero_or_up_to(0.3),
+            partition_probability=zero_or_up_to(0.5),
+            crash_probability=zero_or_up_to(0.1) if crashed_max else 0.0,
+            step_crash_probability=zero_or_up_to(0.005) if crashed_max else 0.0,
             crashed_max=crashed_max,
         )
 
@@ -142,8 +144,8 @@ class World:
     checkers
         The checkers that observe the run.
     crash_points
-        Persist points at which a node surely crashes: even numbers lose the record of the
-        ``number // 2``-th persist of that node, odd numbers come just after it is durable.
+        Planned crashes of each node. The number ``2 k`` crashes it before the record of its
+        ``k``-th ``Persist`` effect is durable, and ``2 k + 1`` just after; ``k`` counts from 0.
 
     Attributes
     ----------
@@ -204,11 +206,11 @@ class World:
             if getattr(type(checker), name) is not getattr(Checker, name)
         ]
 
-    # -- looking in ------------------------------------------------------------------------------
+    # -- inspection ------------------------------------------------------------------------------
 
     @property
     def digest(self) -> str:
-        """Digest of every step so far: equal for equal runs."""
+        """The digest of all steps so far, which is the same for identical runs."""
         return self._digest.hexdigest()
 
     def decided(self, node: NodeId) -> list[Any]:
@@ -224,10 +226,10 @@ class World:
         return tuple(self._nodes[node].records)
 
     def persist_count(self, node: NodeId) -> int:
-        """Return the number of persist points that ``node`` has reached across restarts."""
+        """Return the number of ``Persist`` effects that ``node`` has issued across restarts."""
         return self._nodes[node].persist_count
 
-    # -- acting on it ----------------------------------------------------------------------------
+    # -- injecting events and faults -------------------------------------------------------------
 
     def post(self, node: NodeId, event: Event, delay_ns: int = 0) -> None:
         """Queue ``event`` for ``node``, bypassing network faults."""
@@ -302,13 +304,13 @@ class World:
             checker.finished(self)
 
     def _step(self) -> None:
-        when, number, name, incarnation, event, body = heapq.heappop(self._queue)
+        when, number, name, restart_count, event, body = heapq.heappop(self._queue)
         self.now_ns = when
         if name == "":
             self._sample_partition()
             return
         node = self._nodes[name]
-        if incarnation not in (_ANY_INCARNATION, node.incarnation):
+        if restart_count not in (_ANY_INCARNATION, node.incarnation):
             return
         machine = node.machine
         if type(event) is _Restart:
@@ -317,7 +319,7 @@ class World:
             return
         if machine is None:
             return
-        if type(event) is TimerFired and incarnation != _ANY_INCARNATION:
+        if type(event) is TimerFired and restart_count != _ANY_INCARNATION:
             if node.timers.get(event.name) != number:
                 return
             del node.timers[event.name]
@@ -327,8 +329,8 @@ class World:
             self._carry_out(node, effect)
             if node.machine is None:
                 return
-        chance = self.weather.step_crash_probability
-        if chance and self._rng.random() < chance and self._may_crash():
+        probability = self.weather.step_crash_probability
+        if probability and self._rng.random() < probability and self._may_crash():
             self.crash(node.name, self._downtime())
 
     def _carry_out(self, node: _Node, effect: Effect) -> None:
@@ -358,15 +360,15 @@ class World:
                 for hook in self._decided_hooks:
                     hook(node.name, outcome)
             case _:
-                invariant(False, f"{kind.__name__} is an effect that a driver knows")
+                invariant(False, f"{kind.__name__} is a known kind of effect")
 
     def _persist(self, node: _Node, record: Any) -> None:
         point = 2 * node.persist_count
         node.persist_count += 1
         planned = self._crash_points.get(node.name, ())
-        chance = self.weather.crash_probability
+        probability = self.weather.crash_probability
         crash_point = -1
-        if chance and self._rng.random() < chance and self._may_crash():
+        if probability and self._rng.random() < probability and self._may_crash():
             crash_point = point + self._rng.randrange(2)
         if point in planned or crash_point == point:
             self.crash(node.name, self._downtime())
@@ -386,21 +388,21 @@ class World:
             hook(node.name, to, message, body)
         if to not in self._nodes:
             return
-        weather, random_ = self.weather, self._rng.random
+        faults, random_ = self.weather, self._rng.random
         if to != node.name:
             if self._side and self._side.get(to) != self._side.get(node.name):
                 return
             if self._core is not None and not (to in self._core and node.name in self._core):
                 return
-            if weather.loss_probability and random_() < weather.loss_probability:
+            if faults.loss_probability and random_() < faults.loss_probability:
                 return
         copies = 1
-        if weather.repeat_probability and random_() < weather.repeat_probability:
+        if faults.repeat_probability and random_() < faults.repeat_probability:
             copies = 2
         for _ in range(copies):
             delay = self._delay()
-            if weather.reorder_probability and random_() < weather.reorder_probability:
-                delay += int(random_() * weather.reorder_delay_max_ns)
+            if faults.reorder_probability and random_() < faults.reorder_probability:
+                delay += int(random_() * faults.reorder_delay_max_ns)
             received = self._decode(body) if self._decode is not None else message
             self._push(delay, to, _ANY_INCARNATION, Received(node.name, received), body)
 
@@ -420,14 +422,14 @@ class World:
         return self._down < self.weather.crashed_max
 
     def _sample_partition(self) -> None:
-        weather = self.weather
-        if not weather.partition_probability:
+        faults = self.weather
+        if not faults.partition_probability:
             return
         self._side = {}
-        if self._rng.random() < weather.partition_probability:
+        if self._rng.random() < faults.partition_probability:
             self._side = {node.name: self._rng.randrange(2) for node in self._nodes.values()}
         if self._queue:
-            self._push(weather.partition_interval_ns, "", _ANY_INCARNATION, _PartitionEvent(), b"")
+            self._push(faults.partition_interval_ns, "", _ANY_INCARNATION, _PartitionEvent(), b"")
 
 
 def _encode_event(event: TimerFired | Computed) -> bytes:

@@ -87,17 +87,17 @@ async def _serve(control: socket.socket) -> int:
     def report(message: Any) -> None:
         writer.write(frame(message))
 
-    begin = await receive()
-    if not isinstance(begin, Begin):
+    config = await receive()
+    if not isinstance(config, Begin):
         return 0
-    process = _Process(begin, report)
+    process = _Process(config, report)
     try:
-        report(Listening(process.node_process.listen(begin.host, begin.port)))
+        report(Listening(process.node_process.listen(config.host, config.port)))
         return await until_fatal(process.run(receive))
     finally:
         await process.node_process.close()
-        if is_orphaned and begin.is_temporary:
-            _remove(Path(begin.folder), begin.node)
+        if is_orphaned and config.is_temporary:
+            _remove(Path(config.folder), config.node)
         report(process.finished())
         with contextlib.suppress(ConnectionError):  # The supervisor may be gone.
             await writer.drain()
@@ -150,10 +150,10 @@ class _Process:
         node_process = self.node_process
         while True:
             match await receive():
-                case Directory() as directory:
-                    self._update_peers(directory)
+                case Directory() as peer_addresses:
+                    self._update_peers(peer_addresses)
                     if not node_process.is_built:
-                        awaited = [NodeId(node) for node in directory.awaited]
+                        awaited = [NodeId(node) for node in peer_addresses.awaited]
                         await node_process.connected(CONNECT_TIMEOUT_S, awaited)
                         node_process.build()
                         freeze_garbage_collector()
@@ -187,8 +187,8 @@ class _Process:
         try:
             while True:
                 match await receive():
-                    case Directory() as directory:
-                        self._update_peers(directory)
+                    case Directory() as peer_addresses:
+                        self._update_peers(peer_addresses)
                     case Rotate():
                         self.node_process.rotate()
                     case Post(body):
@@ -200,16 +200,16 @@ class _Process:
             self.node_process.fail(error)
 
     def _build(self, records: Sequence[Any]) -> Machine:
-        begin = self._begin
+        config = self._begin
         keys = {NodeId(address.node): address.verify_key for address in self._addresses}
         return build_machine(
-            begin.factory,
-            begin.arguments,
-            me=lambda: NodeId(begin.node),
+            config.factory,
+            config.arguments,
+            me=lambda: NodeId(config.node),
             records=lambda: records,
             randomness=SystemRandomness,
             peers=lambda: tuple(sorted(keys)),
-            signer=lambda: load_signer(Path(begin.folder) / f"{begin.node}.seed"),
+            signer=lambda: load_signer(Path(config.folder) / f"{config.node}.seed"),
             verify_keys=lambda: keys,
         )
 

@@ -22,6 +22,12 @@ _PARAMETERS: Final = "me, arguments, records, randomness, peers, signer, verify_
 
 
 class Begin(msgspec.Struct, frozen=True, tag=True):
+    """The first command to a child, with its configuration.
+
+    Most fields are those of :class:`~veilgrid.runtime.supervisor.spec.ProcessSpec`. ``folder``
+    holds the keys; if it ``is_temporary``, an orphaned child removes its own files from it.
+    """
+
     node: str
     role: str
     factory: str
@@ -40,6 +46,8 @@ class Begin(msgspec.Struct, frozen=True, tag=True):
 
 
 class Address(msgspec.Struct, frozen=True):
+    """The address and the identity of one process."""
+
     node: str
     role: str
     host: str
@@ -48,40 +56,50 @@ class Address(msgspec.Struct, frozen=True):
 
 
 class Directory(msgspec.Struct, frozen=True, tag=True):
+    """The addresses of all processes, and the peers to wait for before building the machine."""
+
     addresses: list[Address]
     awaited: list[str]
 
 
 class Go(msgspec.Struct, frozen=True, tag=True):
-    pass
+    """The command to start the state machine."""
 
 
 class Post(msgspec.Struct, frozen=True, tag=True):
+    """An encoded message for the child's state machine."""
+
     body: bytes
 
 
 class Rotate(msgspec.Struct, frozen=True, tag=True):
-    pass
+    """The command to reload the TLS key and certificate."""
 
 
 class Stop(msgspec.Struct, frozen=True, tag=True):
-    pass
+    """The command to shut down."""
 
 
 class Listening(msgspec.Struct, frozen=True, tag=True):
+    """A child's report of the port on which it listens."""
+
     port: int
 
 
 class Ready(msgspec.Struct, frozen=True, tag=True):
-    pass
+    """A child's report that it is connected and has built its state machine."""
 
 
 class Decided(msgspec.Struct, frozen=True, tag=True):
+    """An encoded outcome of a child's state machine, and the time since the machine's start."""
+
     body: bytes
     seconds: float
 
 
 class ProcessFinished(msgspec.Struct, frozen=True, tag="Finished"):
+    """A child's last report, with its traffic and its peak memory use."""
+
     octets_sent: int
     octets_received: int
     frames_sent: int
@@ -127,7 +145,8 @@ def build_machine(factory: str, arguments: bytes, **providers: Callable[[], Any]
     factory
         ``package.module:function``.
     arguments
-        msgpack; decoded into the annotation of the factory's parameter ``arguments``.
+        Encoded with msgpack, and decoded into the annotated type of the factory's parameter
+        ``arguments``.
     **providers
         For each further parameter that a factory may declare, a function that makes its value.
     """
@@ -143,6 +162,6 @@ def build_machine(factory: str, arguments: bytes, **providers: Callable[[], Any]
         elif name in providers:
             values[name] = providers[name]()
         else:
-            raise SetupError(f"{factory} asks for {name!r}, which is none of {_PARAMETERS}")
+            raise SetupError(f"{factory} declares {name!r}, which is not one of {_PARAMETERS}")
     machine: Machine = function(**values)
     return machine

@@ -54,7 +54,7 @@ if TYPE_CHECKING:
     from veilgrid.pki import Authority
 
 RESTARTS_MAX: Final = 2
-"""The number of restarts of each process. Somebody waits for the result, so there is a limit."""
+"""The maximum number of restarts of each process, since a user is waiting for the result."""
 
 _STDERR_LENGTH_MAX: Final = 1 << 16
 
@@ -130,7 +130,7 @@ class Deployment:
         Raises
         ------
         RunAborted
-            A process ended before it was ready; the text repeats the end of its stderr.
+            A process ended before it was ready; the error quotes the end of its stderr.
         Unreachable
             The processes did not connect in time.
         """
@@ -341,8 +341,8 @@ class Deployment:
             lambda: bool(ended()) or all(map(is_there, members)), deadline - time.monotonic()
         )
         if nodes := ended():
-            ending, stderr = self._exit_of(nodes[0]), self._stderr(nodes[0])
-            raise RunAborted(f"process {ending} before it could {stage}: {stderr}")
+            process_exit, stderr = self._exit_of(nodes[0]), self._stderr(nodes[0])
+            raise RunAborted(f"process {process_exit} before it could {stage}: {stderr}")
         if not is_in_time:
             raise Unreachable(f"the processes did not {stage} in time")
 
@@ -375,9 +375,9 @@ class Deployment:
                 member.finished = report
 
     def _exit_of(self, node: NodeId) -> ProcessExit:
-        ending = self._supervisor.exit_of(node)
-        invariant(ending is not None, "only a process that has ended has an exit code")
-        return ending  # type: ignore[return-value]
+        process_exit = self._supervisor.exit_of(node)
+        invariant(process_exit is not None, "only a process that has ended has an exit code")
+        return process_exit  # type: ignore[return-value]
 
     def _stderr(self, node: NodeId) -> str:
         path = self.folder / f"{node}.stderr"
@@ -385,18 +385,18 @@ class Deployment:
         return data[-_STDERR_LENGTH_MAX:].decode("utf-8", "replace").strip()
 
     def _result(self, node: NodeId, outcomes: Any) -> ProcessResult:
-        member, ending = self._members[node], self._exit_of(node)
-        finished = member.finished or ProcessFinished(0, 0, 0, ending.peak_memory_bytes)
+        member, process_exit = self._members[node], self._exit_of(node)
+        finished = member.finished or ProcessFinished(0, 0, 0, process_exit.peak_memory_bytes)
         return ProcessResult(
             node=node,
             outcomes=self.outcomes(node, outcomes),
-            exit_code=ending.code,
+            exit_code=process_exit.code,
             seconds=self.seconds(node),
             octets_sent=finished.octets_sent,
             octets_received=finished.octets_received,
             frames_sent=finished.frames_sent,
             peak_memory_octets=finished.peak_memory_octets,
-            processor_seconds=ending.processor_seconds,
+            processor_seconds=process_exit.processor_seconds,
             stderr=self._stderr(node),
             outcome_seconds=tuple(member.outcome_seconds),
         )

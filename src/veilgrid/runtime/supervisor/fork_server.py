@@ -1,8 +1,8 @@
 """A fork server that starts processes with their libraries already loaded [runtime 7].
 
-Numerical libraries take a second to load. The server loads them once, never receives data or keys,
-and forks on request. The new process becomes a child of the requester, which waits for it and stops
-it like any other.
+Numerical libraries and their compiled numba kernels take a second to load. The server
+loads them once, never receives data or keys, and forks on request. The new process becomes a child
+of the requester, which waits for it and stops it like any other.
 """
 
 import atexit

@@ -15,7 +15,8 @@ def run_in_process(
 ) -> list[ProcessResult]:
     """Build the machines of ``specs`` and run them here; time advances only when all of them wait.
 
-    Outcomes are handed over as they are, not encoded. Bytes count what frames would carry.
+    Outcomes are returned without being encoded. The byte counts are those of the frames that
+    separate processes would send.
     """
     from veilgrid.runtime.audit_log import fresh_signer
 
@@ -53,15 +54,15 @@ def run_machines(
     Parameters
     ----------
     machines
-        All participants; a message to anybody else is lost.
+        All participants; a message to any other name is dropped.
     outcome_counts
         The number of outcomes expected of each machine, by default one. Timers fire only while
         some are missing.
     step_max
         The maximum number of events; :class:`RunAborted` is raised beyond it.
     codecs
-        If given, messages are encoded and decoded as between processes, and counted; without,
-        they are handed over as they are.
+        If given, messages are encoded and decoded as between processes, and counted. Otherwise the
+        receiver gets the sender's object.
     """
     counts, memory = outcome_counts or {}, InMemory(machines, codecs)
 

@@ -19,7 +19,7 @@ from typing import Any, Final
 from veilgrid.errors import SetupError, TransportError, invariant
 
 _TRANSIENT_EXIT_CODES: Final = frozenset({SetupError.exit_code, TransportError.exit_code})
-"""Exit codes of faults that may pass, such as a full disk or unreachable peers."""
+"""Exit codes of transient faults, such as a full disk or unreachable peers."""
 
 _RESTART_DELAYS_S: Final = (0.0, 1.0, 2.0, 5.0)
 """The delay before each of several consecutive restarts; the last one repeats."""
@@ -35,7 +35,7 @@ _READ_SIZE: Final = 1 << 18
 def restart_delay_s(exit_code: int, recent_restarts: int) -> float | None:
     """Apply the restart rule: return the delay before a restart, or None if it would not help.
 
-    A process is restarted if a signal killed it (a negative code) or if its fault may pass.
+    A process is restarted if a signal killed it (a negative code) or if its fault is transient.
     """
     if exit_code >= 0 and exit_code not in _TRANSIENT_EXIT_CODES:
         return None
@@ -226,7 +226,7 @@ class Supervisor:
             return
         deadline = time.monotonic() + _EXIT_TIMEOUT_S
         while not self._reap(child, os.WNOHANG):
-            if time.monotonic() >= deadline:  # A kernel that still runs keeps it from exiting.
+            if time.monotonic() >= deadline:  # A running computation keeps it from exiting.
                 os.kill(child.process.pid, signal.SIGKILL)
                 self._reap(child, 0)
                 return
