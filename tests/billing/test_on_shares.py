@@ -1,4 +1,4 @@
-"""Billing by parties on shares: results, what each role gets to see, and deviating roles."""
+"""Billing under MPC: results, what each role learns, and malicious roles."""
 
 from dataclasses import replace as replace_field
 
@@ -127,7 +127,7 @@ def test_readings_submitted_under_other_terms_do_not_count():
 
 
 class Tapped:
-    """Records everything that a machine sends, stores or decides, and may alter its messages."""
+    """Records all that a state machine sends, stores or outputs, and may alter its messages."""
 
     def __init__(self, machine, log, alter=lambda message: message):
         self.machine, self.log, self.alter = machine, log, alter

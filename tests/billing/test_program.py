@@ -1,4 +1,4 @@
-"""The MPC program on cleartext, against the definitions of the keys."""
+"""The MPC program, run in plaintext, against the definitions of the sharing keys."""
 
 import numpy as np
 import pytest

@@ -34,7 +34,7 @@ def test_parties_start_without_a_site_after_the_grace_period(hosts: dict[str, Pa
         return await asyncio.wait_for(asyncio.gather(*runs), 120)
 
     assert asyncio.run(main()) == [(True, False)] * 3
-    assert all("going on without site-1" in owner.lines for owner in owners)
+    assert all("continuing without site-1" in owner.lines for owner in owners)
 
 
 def test_a_site_that_falls_silent_midway_is_named(

@@ -48,7 +48,7 @@ def publish(community: Community, start: str, prices: list[float]) -> None:
 def test_prices_reach_everybody_on_a_day_of_25_hours_and_are_estimated_the_day_after(
     community: Community,
 ) -> None:
-    """Negative prices give every site meter variables, so the register must follow them."""
+    """Negative prices give every site meter variables, so the public parameters must change."""
     prices = [-20.0, *np.arange(201.0, 225.0).tolist()]
     publish(community, "2026-10-25T00:00+02:00", prices)
     bulletin = community.open(LONG, SITES)
@@ -139,7 +139,7 @@ def test_a_limit_narrows_the_feeder_in_its_intervals(community: Community) -> No
         assert np.flatnonzero(excess.max(axis=0) > 0.0).tolist() == exceeded
 
 
-def test_without_the_operator_the_last_bulletin_is_used_with_a_warning(
+def test_without_the_operator_the_last_inputs_are_used_with_a_warning(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     community, later = Community(tmp_path), Turn(2.0, "2026-10-27")
@@ -227,7 +227,7 @@ def test_an_inconsistent_declaration_is_rejected(change: dict[str, list[int]]) -
 
 @pytest.mark.parametrize("node", ["anna-site", "party-1"])
 def test_an_expired_certificate_is_renewed(community: Community, node: str) -> None:
-    """The party's host has the authority's key; the member has to ask the operator."""
+    """The party's host has the CA key; the member has to ask the operator."""
     settings, now_s = community.settings(node), time.time()
     assert not renew_certificate(settings, now_s)
     path, key = settings.credentials.certificate, bytes.fromhex(settings.me.verify_key)

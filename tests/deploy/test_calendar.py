@@ -34,7 +34,7 @@ def test_a_day_has_its_true_length_and_values_keep_their_clock_times(
     assert type(scenario).from_files(scenario.files()).day().interval_count == hours
 
 
-def test_a_fixed_register_keeps_prices_at_their_clock_times_and_warns(tmp_path: Path) -> None:
+def test_fixed_parameters_keep_prices_at_their_clock_times_and_warn(tmp_path: Path) -> None:
     options = ("--scheme", "sealed", "--closes", "12:00", "--zone", "Europe/Berlin")
     veilgrid("init", tmp_path / "grid", "--scenario", "six-bus", *options)
     directory = tmp_path / "grid" / "deployment.toml"

@@ -1,4 +1,4 @@
-"""Reports of devices: kept in tables that people can write, and laid over the next plan."""
+"""Device reports are stored in tables that users can edit, and are applied to the next plan."""
 
 import json
 from datetime import UTC, datetime, timedelta
@@ -101,7 +101,7 @@ def test_the_next_day_begins_with_what_is_reported() -> None:
     own = {one.name: one for one in found.devices}
     assert own[battery.name].energy_initial_mwh == 0.7
     assert own[roof.name].available_mw[12] == pytest.approx(0.735)  # the mean of two half hours
-    others = np.arange(24) != 12  # half an hour does not tell what a whole hour brings
+    others = np.arange(24) != 12  # An interval that is only half covered is not used.
     assert (own[roof.name].available_mw[others] == roof.available_mw[others]).all()
     told = " ".join(str(remark) for remark in found.remarks)
     assert "700 kWh that devices reported" in told

@@ -1,4 +1,4 @@
-"""Day after day: gates close by local time, batteries go on where they are, meters are settled."""
+"""Daily operation: gate closure in local time, carry-over of stored energy, and settlement."""
 
 import json
 import signal
@@ -41,7 +41,8 @@ SECOND = Turn(1.0, "2026-06-02")
 
 
 def deployment(**more: object) -> DeploymentFile:
-    return DeploymentFile(format=1, name="g", scenario="six-bus", process=(), **more)  # type: ignore[arg-type]
+    table = {"format": 1, "name": "g", "scenario": "six-bus", "process": (), **more}
+    return msgspec.convert(table, DeploymentFile)
 
 
 def moment(text: str) -> float:
@@ -139,7 +140,7 @@ def test_a_battery_begins_the_day_where_the_last_one_left_it(owner: Settings) ->
 
 
 def test_the_rest_of_a_day_is_planned_from_what_was_measured(owner: Settings) -> None:
-    """What has been cannot be chosen again; a battery that is emptier than planned is so."""
+    """Elapsed intervals are fixed, and a battery starts from its measured state of charge."""
     first = at_gate_closure(owner, FIRST)
     day, base_mva = opened(first)
     sites = plan_of(day, base_mva)
@@ -164,10 +165,10 @@ def test_the_rest_of_a_day_is_planned_from_what_was_measured(owner: Settings) ->
     assert after["energy_mwh"][14] == pytest.approx(held + change, abs=1e-5)
 
 
-def test_a_day_that_failed_is_planned_anew_when_everybody_raises_its_run(
+def test_a_failed_day_is_planned_again_when_all_increment_the_run_number(
     owner: Settings, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Nobody waits for tomorrow because one party was away for two minutes."""
+    """A short outage of one party must not cost the plan of a whole day."""
     options = Options(wait_s=1, linger_s=0, stays=True, out=None)
     days = DailyRunner(lambda: read_settings(owner.path), options, StatusRegistry("site-1", "site"))
     planned: list[tuple[str, int]] = []

@@ -1,4 +1,4 @@
-"""The file of a committee's figures, when its process starts again."""
+"""The file of a committee's results across a restart of its process."""
 
 import json
 import tracemalloc

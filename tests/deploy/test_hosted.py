@@ -1,4 +1,4 @@
-"""Processes of a deployment that wait for each other: who is missing, foreign or late is named."""
+"""Processes wait for each other, and report peers that are missing, late or in another run."""
 
 import asyncio
 import http.client
@@ -21,13 +21,13 @@ from veilgrid.machine import START, Decide, Effect, Event, Persist, TimerFired
 
 
 class Ended(msgspec.Struct, frozen=True, tag=True):
-    """What the machine here decides at once."""
+    """The outcome that the stub state machine outputs at once."""
 
     result: str
 
 
 class Quick:
-    """Ends its day as soon as it begins, and remembers that."""
+    """A state machine that ends its day as soon as it begins, and journals that."""
 
     def handle(self, event: Event) -> list[Effect]:
         if event == TimerFired(START):
@@ -37,7 +37,7 @@ class Quick:
 
 @dataclass
 class Owner:
-    """What somebody who runs a process sees."""
+    """The log and the status that the owner of a process sees."""
 
     lines: list[str] = field(default_factory=list)
     outcomes: list[Any] = field(default_factory=list)
@@ -96,7 +96,7 @@ def settings(homes: dict[str, Path], node: str) -> Settings:
 def together(
     homes: dict[str, Path], days: Sequence[str], wait_s: float, late_s: Sequence[float] = ()
 ) -> tuple[list[Any], list[Owner]]:
-    """Run the parties in one loop, some later than others; return what came of each."""
+    """Run the parties in one loop, some later than others; return the outcome of each."""
     owners = [Owner() for _ in homes]
 
     async def begun(node: str, day: str, owner: Owner, after_s: float) -> tuple[bool, bool]:
@@ -112,12 +112,12 @@ def together(
 
 
 @pytest.mark.parametrize("late_s", [0.0, 1.0])
-def test_who_has_yesterdays_files_reports_no_plan_and_is_named_by_all(
+def test_a_process_with_old_files_has_no_plan_and_is_reported_by_all(
     hosts: dict[str, Path], late_s: float
 ) -> None:
-    """Its journal says that the day has ended: yesterday's, while the others plan today.
+    """Its journal says that yesterday's run has ended, while the others plan today.
 
-    It left as soon as one of them had told it, and who came later was not told why.
+    It must stay until every peer has learnt that, including those that connect late.
     """
     codes, owners = together(hosts, ["day"] * 3, 20)
     assert codes == [(True, False)] * 3
@@ -133,7 +133,7 @@ def test_who_has_yesterdays_files_reports_no_plan_and_is_named_by_all(
         assert "party-3" in owner.board.status.missing
 
 
-def test_who_starts_again_after_the_end_says_the_result_and_waits_for_nobody(
+def test_a_restart_after_the_end_reports_the_result_without_waiting(
     hosts: dict[str, Path],
 ) -> None:
     assert together(hosts, ["day"] * 3, 20)[0] == [(True, False)] * 3
@@ -142,8 +142,8 @@ def test_who_starts_again_after_the_end_says_the_result_and_waits_for_nobody(
     assert owner.outcomes == [Ended("done")]
 
 
-def test_health_names_who_is_missing_and_metrics_count(hosts: dict[str, Path]) -> None:
-    """What monitoring reads is what people read."""
+def test_health_and_metrics_report_missing_peers(hosts: dict[str, Path]) -> None:
+    """The health check and the metrics report the same missing peers."""
     codes, (owner,) = together({"party-1": hosts["party-1"]}, ["day"], 2.5)
     assert isinstance(codes[0], Unreachable)
     with StatusServer(owner.board, "127.0.0.1:0") as server:

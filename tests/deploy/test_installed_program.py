@@ -1,4 +1,4 @@
-"""A new version of veilgrid on all hosts is believed by the policy that the one before wrote."""
+"""A development policy accepts a new version of veilgrid once all hosts are upgraded."""
 
 import time
 from pathlib import Path
@@ -16,7 +16,7 @@ from veilgrid.secret import SystemRandomness
 def test_a_program_that_was_brought_up_to_date_is_accepted_where_the_policy_says_installed(
     tmp_path: Path, name: str, is_accepted: bool
 ) -> None:
-    """Otherwise an update ends every deployment that shows software evidence."""
+    """Otherwise an update would stop every deployment that uses software attestation."""
     provider = SoftwareProvider.create(tmp_path / "root")
     path, key = tmp_path / "attestation.toml", bytes(32)
     path.write_text(development_policy(provider.root_key, bytes(48), name))

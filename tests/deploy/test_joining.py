@@ -22,7 +22,7 @@ from veilgrid.scenario.folders import open_scenario, save_scenario
 
 @pytest.fixture(scope="module")
 def hosts(tmp_path_factory: pytest.TempPathFactory) -> dict[str, Path]:
-    """A grid operator sets six-bus up with a community and a third party."""
+    """A grid operator sets up six-bus with a community and a third party."""
     home = tmp_path_factory.mktemp("hosts")
     coop, third, dso = (home / name for name in ("coop", "third", "dso"))
     options = ("--role", "party", "--bus", "farm", "--bus", "village")
@@ -88,7 +88,7 @@ def test_missing_and_foreign_files_are_reported_at_once(
     with pytest.raises(SetupError) as caught:
         check_files(read_settings(path), time.time())
     assert "third-party.key is missing" in str(caught.value)
-    assert "is not the register" in str(caught.value)
+    assert "does not hold the public parameters" in str(caught.value)
     with pytest.raises(SetupError, match="third-party cannot start"):
         veilgrid("up", hosts["third"])
     key.write_bytes(originals[0])

@@ -1,4 +1,4 @@
-"""Another day in a deployment that is there: keys and addresses stay, the day is new."""
+"""Writing another day into an existing deployment keeps its keys and addresses."""
 
 import shutil
 from pathlib import Path
@@ -21,7 +21,7 @@ def invoke(*arguments: str) -> Result:
 
 @pytest.fixture
 def tomorrow(tmp_path: Path) -> Path:
-    """six-bus with a dearer tariff and another battery, as a folder of another name."""
+    """Return a renamed copy of six-bus with a higher tariff and another battery."""
     tables = veilgrid.open_scenario("six-bus").tables()
     tables["scenario"].loc["name", "value"] = "tomorrow"
     tables["tariff"]["buy"] += 7.0
@@ -40,7 +40,7 @@ def made(tmp_path: Path, *options: str) -> Path:
 
 
 def test_a_sealed_day_follows_another_with_the_same_keys(tmp_path: Path, tomorrow: Path) -> None:
-    """Register, own data and directory agree again; what was edited by hand stays."""
+    """Public parameters, member data and membership file agree again; manual edits remain."""
     folder = made(tmp_path, "--scheme", "sealed")
     directory = folder / "deployment.toml"
     edited = directory.read_text().replace(
@@ -83,7 +83,7 @@ def test_a_masked_day_follows_another(tmp_path: Path, tomorrow: Path) -> None:
     assert not (folder / "sites").exists()
 
 
-def test_other_sites_and_options_of_new_folders_are_refused_together(tmp_path: Path) -> None:
+def test_other_sites_and_options_of_new_folders_are_rejected_together(tmp_path: Path) -> None:
     folder = made(tmp_path, "--scheme", "sealed")
     text = (folder / "deployment.toml").read_bytes()
     done = invoke("init", str(folder), "--next-day", "--sites", "2", "--production")
@@ -104,7 +104,7 @@ def test_other_sites_and_options_of_new_folders_are_refused_together(tmp_path: P
 def test_a_crash_on_the_way_leaves_a_deployment_that_says_what_is_wrong(
     tmp_path: Path, tomorrow: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The directory comes last: nobody plans a day that others do not."""
+    """The membership file is written last, so no process plans another day than its peers."""
     folder = made(tmp_path, "--scheme", "sealed")
 
     def fail(*_: object) -> str:
@@ -113,7 +113,7 @@ def test_a_crash_on_the_way_leaves_a_deployment_that_says_what_is_wrong(
     monkeypatch.setattr(next_day, "with_keys", fail)
     done = invoke("init", str(folder), "--next-day", "--scenario", str(tomorrow))
     assert "No space left" in str(done.exception)
-    with pytest.raises(SetupError, match="is not the register"):
+    with pytest.raises(SetupError, match="does not hold the public parameters"):
         read_sealed_inputs(read_settings(folder / "nodes" / "party-1.toml"))
     monkeypatch.undo()
     assert invoke("init", str(folder), "--next-day", "--scenario", str(tomorrow)).exit_code == 0

@@ -1,4 +1,4 @@
-"""A sealed deployment without the scenario: what each process gets, and what is refused."""
+"""A sealed deployment with a file of public parameters: each process's inputs, and errors."""
 
 import json
 import shutil
@@ -29,7 +29,7 @@ CANARY = 123.456789012345
 
 @pytest.fixture
 def folder(tmp_path: Path) -> Path:
-    """A deployment of six-bus; two processes of sites, the second with farm and village."""
+    """A deployment of six-bus; two site processes, the second with farm and village."""
     made = invoke("init", str(tmp_path / "grid"), "--scheme", "sealed", "--scenario", "six-bus")
     assert made.exit_code == 0, made.output
     return tmp_path / "grid"
@@ -40,7 +40,7 @@ def invoke(*arguments: str) -> Result:
 
 
 def refused(folder: Path, node: str = "site-2") -> str:
-    """Return what a process says that cannot start, which is its owner's fault."""
+    """Return the message of a process that cannot start because of its owner's input."""
     done = invoke("node", str(folder / "nodes" / f"{node}.toml"), "--once", "--wait", "0")
     assert isinstance(done.exception, InputError), done.output
     return str(done.exception)
@@ -53,7 +53,7 @@ def edit(file: Path, old: str, new: str) -> None:
 
 
 def test_each_process_of_sites_gets_its_own_problems_and_no_other_numbers(folder: Path) -> None:
-    """What it solves is what it would solve if it had read everything."""
+    """Its subproblems equal those that it would build from the whole scenario."""
     whole = veilgrid.open_scenario("six-bus").day()
     alone = costs_alone(whole)
     seen = set()
@@ -66,7 +66,7 @@ def test_each_process_of_sites_gets_its_own_problems_and_no_other_numbers(folder
             for name in ("linear", "quadratic", "lower", "upper", "row_lower", "row_upper"):
                 assert np.array_equal(getattr(site, name), getattr(expected, name)), name
             assert np.array_equal(site.load_p, expected.load_p)
-            # Solved one after the other, each from the last: equal to the solver's tolerance.
+            # Each solve starts from the last, so they agree only to the solver's tolerance.
             assert known.costs_alone[bus] == pytest.approx(alone[bus], rel=1e-8)
         others = veilgrid.open_scenario(settings.data_folder)
         assert {device.bus for device in others.devices} <= set(settings.me.buses)
@@ -77,8 +77,8 @@ def test_each_process_of_sites_gets_its_own_problems_and_no_other_numbers(folder
     assert seen == set(range(len(whole.sites)))
 
 
-def test_everybody_else_reads_the_register_alone(folder: Path) -> None:
-    """The same public part as from the whole day, octet by octet; no sites."""
+def test_other_roles_read_only_the_public_parameters(folder: Path) -> None:
+    """The public parameters equal those of the whole day, byte for byte, and hold no sites."""
     day = veilgrid.open_scenario("six-bus").day()
     public = pack_public(PublicDay.of(day, Limits.of(day.network)))
     for node in ("party-1", "party-3", "operator"):
@@ -88,7 +88,7 @@ def test_everybody_else_reads_the_register_alone(folder: Path) -> None:
 
 
 def test_secret_numbers_are_in_the_owners_folder_only(tmp_path: Path) -> None:
-    """A cost and a load that appear nowhere else are found with their owner, in no other file."""
+    """A unique cost and a unique load appear in their owner's folder and in no other file."""
     scenario = small_scenario()
     load = scenario.load_p_mw.copy()
     load[2, 1] = CANARY / 1000.0
@@ -115,7 +115,7 @@ def test_secret_numbers_are_in_the_owners_folder_only(tmp_path: Path) -> None:
     }
 
 
-def test_an_owner_may_change_every_number_but_not_what_is_registered(folder: Path) -> None:
+def test_an_owner_may_change_every_number_but_not_the_public_structure(folder: Path) -> None:
     devices = folder / "sites" / "site-2" / "devices.csv"
     edit(
         devices, "battery-village,village,battery,,,0,10,", "battery-village,village,battery,,,0,7,"
@@ -145,12 +145,12 @@ def test_an_owner_may_change_every_number_but_not_what_is_registered(folder: Pat
         ("interval_count = 24", "interval_count = 23", "interval"),
     ],
 )
-def test_data_of_another_day_are_refused(folder: Path, old: str, new: str, part: str) -> None:
+def test_data_of_another_day_are_rejected(folder: Path, old: str, new: str, part: str) -> None:
     edit(folder / "sites" / "site-2" / "scenario.toml", old, new)
     assert part in refused(folder)
 
 
-def test_a_directory_without_the_files_it_names_says_which(folder: Path) -> None:
+def test_missing_files_that_the_membership_file_names_are_reported(folder: Path) -> None:
     shutil.rmtree(folder / "sites" / "site-2")
     assert "sites/site-2: no such folder" in refused(folder)
     edit(folder / "nodes" / "site-3.toml", 'data = "../sites/site-3"\n', "")
@@ -159,14 +159,14 @@ def test_a_directory_without_the_files_it_names_says_which(folder: Path) -> None
     register = folder / "register.day"
     octets = register.read_bytes()
     register.write_bytes(octets[:-1] + bytes([octets[-1] ^ 1]))
-    with pytest.raises(SetupError, match="is not the register"):
+    with pytest.raises(SetupError, match="does not hold the public parameters"):
         read_sealed_inputs(settings)
     register.unlink()
     with pytest.raises(SetupError, match="cannot be read"):
         read_sealed_inputs(settings)
 
 
-def test_what_is_no_register_is_said_so() -> None:
+def test_an_invalid_parameter_file_is_reported() -> None:
     fresh = Registered.of(veilgrid.open_scenario("six-bus"))
     other = msgspec.msgpack.encode([2, "six-bus", 1.0, b""])
     for octets, part in ((b"", "no register"), (b"\xc1", "no register"), (other, "format 2")):
@@ -176,7 +176,7 @@ def test_what_is_no_register_is_said_so() -> None:
     assert again.octets() == fresh.octets()
 
 
-def test_a_register_of_a_masked_day_and_one_without_digest_are_refused(folder: Path) -> None:
+def test_a_parameter_file_for_a_masked_day_or_without_digest_is_rejected(folder: Path) -> None:
     directory = folder / "deployment.toml"
     edit(directory, "register_sha256 = ", "# ")
     edit(directory, 'scheme = "sealed"', 'scheme = "masked"')
@@ -186,7 +186,7 @@ def test_a_register_of_a_masked_day_and_one_without_digest_are_refused(folder: P
 
 
 def test_summaries_name_the_same_keys_as_before(tmp_path: Path) -> None:
-    """Who reads `init --json` finds the scenario by its name."""
+    """The output of `init --json` gives the name of the scenario."""
     done = invoke(
         "init", str(tmp_path / "grid"), "--scheme", "sealed", "--scenario", "six-bus", "--json"
     )

@@ -1,4 +1,4 @@
-"""Billing in a deployment, with the machines of all its services in memory."""
+"""Billing in a deployment, with the state machines of all its services in memory."""
 
 import logging
 import shutil
@@ -274,7 +274,7 @@ def test_unlisted_unknown_and_unused_shares_are_reported(week, anna):
         agreed_shares(anna, job.accounts, notes)
 
 
-def test_a_member_that_planned_with_an_old_bulletin_accepts_the_published_prices(
+def test_a_member_that_planned_with_old_inputs_accepts_the_published_prices(
     week, anna, monkeypatch
 ):
     def call_operator(*_):

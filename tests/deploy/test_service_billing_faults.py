@@ -120,7 +120,7 @@ def test_sites_and_parties_reject_terms_that_single_out_readings(template, forge
     assert reason in party.status.failures["billing"]
 
 
-def test_a_missed_bulletin_blocks_no_bill_and_the_other_checks_remain(template):
+def test_missed_daily_inputs_block_no_bill_and_the_other_checks_remain(template):
     job = weekly_job(template)
     site, party = weekly(template, "anna-site"), weekly(template, PARTIES[0])
     assert (objection(site, job, LATER_S), party_objection(party, job)) == ("", "")

@@ -105,7 +105,7 @@ def test_a_former_member_is_no_current_site(service: LossyService) -> None:
 
 
 def test_one_broken_link_does_not_lose_the_day_ahead_sums(service: LossyService) -> None:
-    """Two parties have all inputs at once, and the third waits until its intake ends."""
+    """Two parties have all inputs at once, and the third waits until its input timeout."""
     service.is_lost = lambda sender, send: (sender, send.to) == ("cara-site", "party-3")
     controllers = service.offer(plan=str(DAY))
     service.run(130, lambda: controllers[0].sums and controllers[1].sums)

@@ -292,7 +292,7 @@ def test_a_stored_envelope_limits_the_controller_and_is_served(site: Settings) -
     assert export_kw == pytest.approx(planned_kw / 2, abs=1e-3)
 
 
-def test_a_party_computes_envelopes_only_for_all_sites_of_its_bulletin(site: Settings) -> None:
+def test_a_party_computes_envelopes_only_for_all_sites_of_the_run(site: Settings) -> None:
     site = replaced(site, deployment=replace(site.deployment, risk=0.01))
     directory = with_bulletins(site, [DAY])
     assert envelope_query(directory, str(DAY), dict.fromkeys("abc", 1)) is None

@@ -69,7 +69,7 @@ def allocate(
     net_kwh : (members, intervals)
         Net demand; feed-in is negative.
     key
-        One of `KEYS`.
+        One of ``KEYS``.
     shares : (members,) or (members, intervals)
         Non-negative weights, which are scaled to sum to one in each interval. The default is
         equal shares. The pro-rata key does not use them.

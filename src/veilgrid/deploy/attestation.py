@@ -24,7 +24,7 @@ HERE: Final = "as installed here"
 """The suffix of the program name that ``veilgrid init`` writes into a development policy."""
 EXPIRED: Final = "the admission has expired or was revoked, and no new evidence was presented"
 UNAVAILABLE: Final = b"no evidence is available"
-"""The answer of a node whose provider failed. It counts as silence, so the challenge is resent."""
+"""The response of a node whose provider failed. It is ignored, so the challenge is resent."""
 _log = logging.getLogger("veilgrid.attest")
 
 
@@ -49,7 +49,7 @@ class PolicyAssessor:
     """Challenge peers and verify their evidence against a policy.
 
     This implements :class:`~veilgrid.ledger.day.attestation.Assessor`. A challenge is repeated with
-    the same nonce until it times out, so a lost message excludes no node. An answer to an earlier
+    the same nonce until it times out, so a lost message excludes no node. A response to an earlier
     challenge is ignored.
 
     Parameters
@@ -69,8 +69,8 @@ class PolicyAssessor:
     ) -> None:
         self._path = policy if isinstance(policy, Path) else None
         self._stamp = self._modified_ns()
-        rules = policy if isinstance(policy, Policy) else _read(policy)
-        self._gate = Gate(rules, randomness, answer_max_s=answer_max_s, valid_s=valid_s)
+        initial_policy = policy if isinstance(policy, Policy) else _read(policy)
+        self._gate = Gate(initial_policy, randomness, answer_max_s=answer_max_s, valid_s=valid_s)
         self._clock, self._answer_max_s = clock, answer_max_s
         self._challenges: dict[str, tuple[bytes, float]] = {}
         self._admitted_before: set[str] = set()
@@ -87,8 +87,8 @@ class PolicyAssessor:
         now_s = self._clock()
         if self._gate.admission(NodeId(node), now_s) is not None:
             return None
-        nonce, since_s = self._challenges.get(node, (b"", 0.0))
-        if nonce and now_s - since_s <= self._answer_max_s:
+        nonce, challenged_s = self._challenges.get(node, (b"", 0.0))
+        if nonce and now_s - challenged_s <= self._answer_max_s:
             return nonce
         if nonce:
             self._is_overdue.add(node)
@@ -97,13 +97,13 @@ class PolicyAssessor:
         return nonce
 
     def judge(self, node: str, nonce: bytes, evidence: bytes) -> Judgement | None:
-        """Verify an answer; return None if it is ``UNAVAILABLE`` or not for the last challenge."""
-        expected_nonce, since_s = self._challenges.get(node, (b"", 0.0))
+        """Verify a response; return None if it is ``UNAVAILABLE`` or for an earlier challenge."""
+        expected_nonce, challenged_s = self._challenges.get(node, (b"", 0.0))
         now_s = self._clock()
         if (
             evidence == UNAVAILABLE
             or expected_nonce != nonce
-            or not 0 <= now_s - since_s <= self._answer_max_s
+            or not 0 <= now_s - challenged_s <= self._answer_max_s
         ):
             return None
         del self._challenges[node]
@@ -137,10 +137,10 @@ class PolicyAssessor:
 
     def _reload_policy(self) -> None:
         """Reload a changed policy file. While it is unreadable, the previous policy applies."""
-        stamp = self._modified_ns()
-        if self._path is None or stamp == self._stamp:
+        mtime_ns = self._modified_ns()
+        if self._path is None or mtime_ns == self._stamp:
             return
-        self._stamp = stamp
+        self._stamp = mtime_ns
         try:
             self.replace_policy(_read(self._path))
         except (ConfigError, SetupError) as error:

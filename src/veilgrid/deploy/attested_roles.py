@@ -1,4 +1,7 @@
-"""Attestation for the roles of a ledger, and the software root of a local run [attestation 8]."""
+"""Add remote attestation to the state machines of a ledger's participants [attestation 8].
+
+For development, a *software root* key signs the evidence in place of trusted hardware.
+"""
 
 import time
 from pathlib import Path
@@ -28,12 +31,12 @@ class Files(NamedTuple):
 def attested(
     machine: Machine, me: NodeId, agreement: LedgerAgreement, provider: Provider, policy: Path
 ) -> Machine:
-    """Wrap a machine so that it presents evidence and, if it is a validator, verifies it.
+    """Wrap a state machine so that it presents evidence and, if it is a validator, verifies it.
 
     Parameters
     ----------
     machine
-        The machine of the process's role.
+        The state machine of the process's role.
     me
         The name of the process.
     agreement

@@ -3,7 +3,7 @@
 A process's scenario folder holds the typical day. Files in ``DAY/`` inside it, such as
 ``2026-06-01/load_p_mw.csv``, replace those with the same name on that day. ``energy.csv`` there
 (device, energy_mwh) gives the stored energy of batteries and heat stores at the start of the plan.
-Devices that it does not list start with the energy that the last plan leaves them.
+Devices that it does not list start with their final energy in the last plan.
 """
 
 import hashlib
@@ -71,31 +71,37 @@ def at_gate_closure(settings: Settings, turn: Turn, inputs: DayInputs | None = N
     if has_private_data and settings.me.role != "site":
         return run_settings
     target = settings.state_folder / _DATA / turn.slug
-    stamp = b"" if inputs is None else hashlib.sha256(msgspec.msgpack.encode(inputs)).digest()
-    if stamp and (target / _STAMP).is_file() and (target / _STAMP).read_bytes() != stamp:
-        shutil.rmtree(target)  # The operator failed before it had published the bulletin.
+    inputs_digest = (
+        b"" if inputs is None else hashlib.sha256(msgspec.msgpack.encode(inputs)).digest()
+    )
+    if (
+        inputs_digest
+        and (target / _STAMP).is_file()
+        and (target / _STAMP).read_bytes() != inputs_digest
+    ):
+        shutil.rmtree(target)  # The operator failed before it had published these inputs.
     if not target.is_dir():
-        base = settings.data_folder if has_private_data else Path(settings.scenario)
-        scenario, measured, errors = _prepare_bid(settings, base, turn, inputs)
-        for remark in scenario.remarks:
-            _log.info("%s: %s", turn.name, remark)
+        data_folder = settings.data_folder if has_private_data else Path(settings.scenario)
+        scenario, measured, errors = _prepare_bid(settings, data_folder, turn, inputs)
+        for warning in scenario.remarks:
+            _log.info("%s: %s", turn.name, warning)
         try:
             target.parent.mkdir(parents=True, exist_ok=True, mode=0o700)
-            with atomic_folder(target, mode=PRIVATE_FOLDER) as part:
-                scenario.write(part)
-                (part / _MEASURED).write_text(json.dumps(measured), encoding="utf-8")
+            with atomic_folder(target, mode=PRIVATE_FOLDER) as staging_folder:
+                scenario.write(staging_folder)
+                (staging_folder / _MEASURED).write_text(json.dumps(measured), encoding="utf-8")
                 if errors:
                     samples = {bus: values.tolist() for bus, values in errors.items()}
-                    (part / _ERRORS).write_text(json.dumps(samples), encoding="utf-8")
-                if stamp:
-                    (part / _STAMP).write_bytes(stamp)
+                    (staging_folder / _ERRORS).write_text(json.dumps(samples), encoding="utf-8")
+                if inputs_digest:
+                    (staging_folder / _STAMP).write_bytes(inputs_digest)
         except OSError as error:
             raise SetupError(f"{target} cannot be written ({error.strerror})") from None
     return replace(run_settings, day_folder=target)
 
 
 def store_plan(settings: Settings, sites: list[dict[str, Any]]) -> None:
-    """Store the plan of a run, because the next day starts with the energy that it leaves."""
+    """Store the plan of a run, because the next day starts from its final stored energy."""
     if settings.turn is None or settings.me.role != "site":
         return
 
@@ -106,9 +112,9 @@ def store_plan(settings: Settings, sites: list[dict[str, Any]]) -> None:
 
 def plan_files(settings: Settings) -> dict[str, tuple[Path, Path]]:
     """Return for each day the latest plan, and the folder with the data that it was made from."""
-    home = settings.state_folder
-    plans = sorted((home / _PLANS).glob("*.json"), key=lambda path: path.stem)
-    return {path.stem[:10]: (path, home / _DATA / path.stem) for path in plans}
+    state_folder = settings.state_folder
+    plans = sorted((state_folder / _PLANS).glob("*.json"), key=lambda path: path.stem)
+    return {path.stem[:10]: (path, state_folder / _DATA / path.stem) for path in plans}
 
 
 def last_plan(settings: Settings, day: str, before: Turn) -> list[dict[str, Any]]:
@@ -142,7 +148,7 @@ def _carried_energy(settings: Settings, turn: Turn) -> dict[str, float]:
 def _prepare_bid(
     settings: Settings, base: Path, turn: Turn, inputs: DayInputs | None
 ) -> tuple[Scenario, dict[str, float], dict[str, Floats]]:
-    """Return the day to bid, the measured energies in MWh, and each bus's forecast errors."""
+    """Return the scenario to submit, the measured energies in MWh, and the forecast errors."""
     day_folder = base / turn.day
     files = {path.name: path.read_bytes() for path in day_folder.glob("[!.~]*") if path.is_file()}
     typical = open_member_data(base)
@@ -168,19 +174,23 @@ def _prepare_bid(
     recent = {name: state for name, state in reports.states.items() if _is_recent(state, turn)}
     carried = {} if "devices.csv" in tables_among(files) else _carried_energy(settings, turn)
     # The plan predicts a battery's energy at midnight better than a measurement at noon does.
-    ahead = {name: state for name, state in recent.items() if name not in carried} | supplied
+    initial_states = {
+        name: state for name, state in recent.items() if name not in carried
+    } | supplied
     scenario = begun_with(scenario, carried, "the last plan leaves")
-    scenario = apply_reports(scenario, replace(reports, states={} if turn.since else ahead))
+    scenario = apply_reports(
+        scenario, replace(reports, states={} if turn.since else initial_states)
+    )
     return scenario, {name: state.energy_mwh for name, state in (supplied | recent).items()}, errors
 
 
 def _on_day(settings: Settings, typical: Scenario, turn: Turn, files: dict[str, bytes]) -> Scenario:
     """Return the day without daily inputs; fixed public parameters also fix its length."""
-    has_register = bool(settings.deployment.register)
+    has_parameter_file = bool(settings.deployment.register)
     zone = settings.deployment.zone
-    horizon = horizon_on(typical.horizon, turn.day, zone, keep_length=has_register)
+    horizon = horizon_on(typical.horizon, turn.day, zone, keep_length=has_parameter_file)
     scenario = scenario_on(typical, horizon, files)
-    if not has_register or "tariff.csv" in tables_among(files):
+    if not has_parameter_file or "tariff.csv" in tables_among(files):
         return scenario
     horizons = register_horizons(settings, turn, horizon.interval_count)
     index = source_intervals(*horizons) if horizons else slice(None)
@@ -198,11 +208,13 @@ def _with_inputs(inputs: DayInputs, typical: Scenario, files: dict[str, bytes]) 
             [Finding("scenario.toml", f"has {local_grid}", f"the community plans {public_grid}")]
         )
     scenario = scenario_on(typical, inputs.horizon, files)
-    remarks = scenario.remarks
+    warnings = scenario.remarks
     if "tariff.csv" in tables_among(files):
-        remarks += (Finding("tariff.csv", "is ignored, because the operator publishes the prices"),)
+        warnings += (
+            Finding("tariff.csv", "is ignored, because the operator publishes the prices"),
+        )
     buy, sell = np.array(inputs.buy), np.array(inputs.sell)
-    return replace(scenario, name=inputs.name, buy=buy, sell=sell, remarks=remarks)
+    return replace(scenario, name=inputs.name, buy=buy, sell=sell, remarks=warnings)
 
 
 def register_horizons(settings: Settings, turn: Turn, count: int) -> tuple[Horizon, Horizon] | None:
@@ -239,8 +251,8 @@ def _unit_warnings(settings: Settings, turn: Turn, files: dict[str, bytes]) -> l
 
 
 def _is_recent(state: DeviceState, turn: Turn) -> bool:
-    then_s = datetime.fromisoformat(state.time).timestamp() if state.time else turn.begins_s
-    return then_s >= turn.begins_s - _RECENT_S
+    measured_s = datetime.fromisoformat(state.time).timestamp() if state.time else turn.begins_s
+    return measured_s >= turn.begins_s - _RECENT_S
 
 
 def reports_folder(settings: Settings) -> Path:

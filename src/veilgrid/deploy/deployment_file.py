@@ -1,4 +1,13 @@
-"""The membership file, ``deployment.toml``: its format and its validation [deploy 2]."""
+"""The membership file, ``deployment.toml``: its format and its validation [deploy 2].
+
+A deployment has one of three schemes. ``sealed`` plans each day under MPC. ``masked`` outsources
+randomly transformed subproblems to untrusted workers, whose solutions a ledger verifies.
+``committee`` is a long-running MPC service that computes statistics.
+
+Some keys of the file have older names: ``register`` is the file of public parameters, ``closes``
+the time of gate closure, ``patience_s`` the timeout, and ``bulletin_port`` the port for daily
+inputs.
+"""
 
 import re
 from collections import Counter
@@ -22,13 +31,13 @@ SCHEMES: Final = ("masked", "sealed")
 COMMITTEE: Final = "committee"
 """The value of ``scheme`` in a deployment that computes statistics instead of plans."""
 MPC_SCHEMES: Final = ("sealed", COMMITTEE)
-"""The values that have public parameters, listed here so that no numerical library is loaded."""
+"""The schemes that use MPC, listed here so that no numerical library has to be loaded."""
 Ledger = Literal["embedded", "cometbft"]
 LEDGERS: Final[tuple[Ledger, ...]] = ("embedded", "cometbft")
 ENGINE_PORT: Final = 500
 """Offset of a validator's CometBFT port from its own port."""
 BULLETIN_PORT: Final = 250
-"""Default offset of the bulletin port from the operator's own port."""
+"""Default offset of the port for daily inputs from the operator's own port."""
 SERVICE_OFFSET: Final = 750
 """Default offset of a process's port for live sums and billing from its port for planning."""
 GROUP_SIZE_MIN: Final = 3
@@ -76,8 +85,8 @@ class DeploymentFile(msgspec.Struct, frozen=True, kw_only=True):
     Attributes
     ----------
     scenario
-        A bundled day, or a folder relative to this file. It is unused if ``register`` is set.
-        A committee has none.
+        A bundled day, or a folder relative to this file. It is unused if there is a file of public
+        parameters. A committee has none.
     closes
         The local time of the daily gate closure, such as 12:00. If empty, one day is planned.
     zone
@@ -95,14 +104,14 @@ class DeploymentFile(msgspec.Struct, frozen=True, kw_only=True):
         Port on the operator's host that distributes each day's inputs and renews certificates; 0
         if every day is planned with the same parameters.
     ledger
-        The consensus engine of the validators: their own replicas, or a CometBFT beside each.
+        The consensus engine of the validators: the built-in pBFT, or a CometBFT process each.
     degree
         The degree of the secret sharing: this many parties together learn nothing.
     degree_min
         Allows a committee that has lost parties to continue at a lower degree, down to this one.
         Without it the degree is never lowered.
     run
-        The number of the run. Everybody raises it to plan the same day again.
+        The number of the run. Everybody increments it to plan the same day again.
     attested
         Whether evidence is required [attestation 8] of sites, workers and validators in a masked
         day, and of parties, sites and validators in a sealed one.
@@ -110,16 +119,17 @@ class DeploymentFile(msgspec.Struct, frozen=True, kw_only=True):
         The timeout of the parties for sites and for each other; three times as long for a lost
         party. It must be longer than a process takes to restart.
     service_offset
-        The operator and the parties serve live sums and billing this far above their own ports; 0
-        turns both off.
+        The operator and the parties serve real-time control and billing this far above their own
+        ports; 0 turns both off.
     min_group_size
         No sum over fewer site processes is revealed.
     member_power_max_kw
         The largest import or export for each bus that a member may put into a sum.
     absent_reserve_kw
-        The import or export for which the network limits keep room at each bus that is left out.
+        The import or export for which the network limits keep a margin at each excluded bus.
     risk
-        The accepted share of intervals that break a network limit; 0 turns operating envelopes off.
+        The accepted fraction of intervals that violate a network limit; 0 turns operating envelopes
+        off.
     community_price, network_fee, membership_fee, vat_percent, sharing_key, currency
         The billing rules, written as the options of ``veilgrid bill``.
     billing_period, billing_wait_hours
@@ -127,7 +137,8 @@ class DeploymentFile(msgspec.Struct, frozen=True, kw_only=True):
     changing_sources
         Whether a committee's parties accept the sources that the coordinator adds and removes.
     hosted_members
-        The buses of the operator's own site processes that are billed.
+        The buses of members that run no process of their own: the operator runs their sites, and
+        they are billed.
     """
 
     format: int
@@ -193,22 +204,22 @@ def count_findings(counts: dict[str, int], where: str) -> Iterator[Finding]:
     if validators and (validators < VALIDATORS_MIN or validators % 3 != 1):
         problem = f"{validators} validators; 3f + 1 are needed to tolerate f Byzantine faults"
         nearest = max(VALIDATORS_MIN, validators // 3 * 3 + 1)
-        yield Finding(where, problem, f"take {nearest}, or 0")
+        yield Finding(where, problem, f"use {nearest}, or 0")
     if parties and not PARTIES_MIN <= parties <= PARTIES_MAX:
-        problem = f"{parties} parties; secure computation takes {PARTIES_MIN} to {PARTIES_MAX}"
-        yield Finding(where, problem, f"take {PARTIES_MIN}, or 0")
+        problem = f"{parties} parties; secure computation needs {PARTIES_MIN} to {PARTIES_MAX}"
+        yield Finding(where, problem, f"use {PARTIES_MIN}, or 0")
     if not counts.get("site"):
-        yield Finding(where, "no process runs sites", "take at least 1")
+        yield Finding(where, "no process runs sites", "use at least 1")
     operators = counts.get("operator", 0)
     if operators > 1 or (validators and not operators):
-        yield Finding(where, f"{operators} operators", "one process opens and closes the day")
+        yield Finding(where, f"{operators} operators", "exactly one is needed")
 
 
 def engine_findings(processes: Sequence[ProcessEntry], where: str) -> Iterator[Finding]:
     """Yield the errors that keep the validators from running a CometBFT each."""
     validators = [entry for entry in processes if entry.role == "validator"]
     if not validators:
-        yield Finding(where, "is cometbft, but there are no validators", f"take {VALIDATORS_MIN}")
+        yield Finding(where, "is cometbft, but there are no validators", f"use {VALIDATORS_MIN}")
     taken = {(entry.host, entry.port) for entry in processes}
     for entry in validators:
         port = (entry.port or 0) + ENGINE_PORT
@@ -222,11 +233,11 @@ def committee_findings(counts: dict[str, int], where: str) -> Iterator[Finding]:
     parties, coordinators = counts.get("party", 0), counts.get("coordinator", 0)
     if not PARTIES_MIN <= parties <= PARTIES_MAX:
         problem = f"{parties} parties; a committee has {PARTIES_MIN} to {PARTIES_MAX}"
-        yield Finding(where, problem, f"take {PARTIES_MIN}")
+        yield Finding(where, problem, f"use {PARTIES_MIN}")
     if coordinators != 1:
-        yield Finding(where, f"{coordinators} coordinators", "one process calls the rounds")
+        yield Finding(where, f"{coordinators} coordinators", "exactly one is needed")
     for role in counts.keys() - {"party", "coordinator"}:
-        yield Finding(where, f"a committee has nothing to do for role {role}", "remove it")
+        yield Finding(where, f"a committee does not use the role {role}", "remove it")
 
 
 def _check_deployment(deployment: DeploymentFile, where: str) -> Iterator[Finding]:
@@ -246,7 +257,7 @@ def _check_deployment(deployment: DeploymentFile, where: str) -> Iterator[Findin
     yield from gate_closure.findings(deployment, where)
     can_publish = deployment.closes and deployment.register and counts.get("operator")
     if deployment.bulletin_port and not (can_publish and 0 < deployment.bulletin_port < 65_536):
-        problem = "must be a port, and needs closes, a register and an operator"
+        problem = "must be a port, and needs an operator and the keys closes and register"
         yield Finding(f"{where}, key bulletin_port", problem)
     if not 1 <= deployment.patience_s <= 3600:
         problem = f"is {deployment.patience_s:g}"
@@ -262,17 +273,17 @@ def _check_deployment(deployment: DeploymentFile, where: str) -> Iterator[Findin
 
 
 def _check_services(deployment: DeploymentFile, parties: int, where: str) -> Iterator[Finding]:
-    here, offset = f"{where}, key service_offset", deployment.service_offset
+    location, offset = f"{where}, key service_offset", deployment.service_offset
     if not (deployment.bulletin_port and deployment.community_price):
-        yield Finding(here, "needs bulletin_port and community_price")
+        yield Finding(location, "needs bulletin_port and community_price")
     if (deployment.degree or 0) > (parties - 1) // 2:
-        yield Finding(here, "needs a degree below half of the number of parties")
+        yield Finding(location, "needs a degree below half of the number of parties")
     taken = {(entry.host, entry.port) for entry in deployment.process}
     for entry in deployment.process:
         port = (entry.port or 0) + offset
         is_free = 0 < port < 65_536 and (entry.host, port) not in taken
         if entry.role in ("operator", "party") and not (entry.port and is_free):
-            yield Finding(here, f"gives {entry.node} no free port", "choose another offset")
+            yield Finding(location, f"gives {entry.node} no free port", "choose another offset")
     if deployment.min_group_size < GROUP_SIZE_MIN:
         advice = f"give {GROUP_SIZE_MIN} or more: of two, each would learn the other's input"
         yield Finding(f"{where}, key min_group_size", f"is {deployment.min_group_size}", advice)
@@ -308,24 +319,26 @@ def _check_processes(deployment: DeploymentFile, where: str) -> Iterator[Finding
     addresses: set[tuple[str, int]] = set()
     buses: set[str] = set()
     for number, entry in enumerate(deployment.process, 1):
-        here = f"{where}, process {number}"
+        location = f"{where}, process {number}"
         if not _NODE.fullmatch(entry.node):
             problem = f"is {entry.node[:70]!r}"
             advice = "1 to 64 letters, digits, '.', '_', '-'; first a letter or digit"
-            yield Finding(f"{here}, key node", problem, advice)
+            yield Finding(f"{location}, key node", problem, advice)
         if entry.node in seen:
-            yield Finding(f"{here}, key node", f"{entry.node} stands there twice")
+            yield Finding(f"{location}, key node", f"{entry.node} is listed twice")
         if not _HEX_KEY.fullmatch(entry.verify_key):
             advice = "`veilgrid key show` prints it"
-            yield Finding(f"{here}, key verify_key", "is not 64 hexadecimal digits", advice)
+            yield Finding(f"{location}, key verify_key", "is not 64 hexadecimal digits", advice)
         if entry.port is not None and not 0 < entry.port < 65536:
-            yield Finding(f"{here}, key port", f"is {entry.port}, must be in 1 … 65535")
+            yield Finding(f"{location}, key port", f"is {entry.port}, must be in 1 … 65535")
         elif entry.port is not None and (entry.host, entry.port) in addresses:
-            yield Finding(f"{here}, key port", f"{entry.host}:{entry.port} is taken already")
+            yield Finding(f"{location}, key port", f"{entry.host}:{entry.port} is taken already")
         if entry.buses and entry.role != "site":
-            yield Finding(f"{here}, key buses", f"stands at a {entry.role}; only sites have buses")
+            yield Finding(
+                f"{location}, key buses", f"is set for a {entry.role}; only sites have buses"
+            )
         for bus in buses & set(entry.buses):
-            yield Finding(f"{here}, key buses", f"bus {bus} belongs to another process already")
+            yield Finding(f"{location}, key buses", f"bus {bus} belongs to another process already")
         seen.add(entry.node)
         buses |= set(entry.buses)
         if entry.port is not None:
@@ -343,7 +356,7 @@ def _check_register(deployment: DeploymentFile, where: str) -> Iterator[Finding]
         problem = f"is for sealed days and committees, scheme is {deployment.scheme!r}"
         yield Finding(f"{where}, key register", problem, "remove it")
     if not _HEX_KEY.fullmatch(deployment.register_sha256):
-        advice = "`sha256sum` of the register prints it"
+        advice = "`sha256sum` of the file of public parameters prints it"
         yield Finding(f"{where}, key register_sha256", "is not 64 hexadecimal digits", advice)
 
 

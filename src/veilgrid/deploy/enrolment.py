@@ -5,8 +5,8 @@
    file, the certificates and a template for the data of the organisation's sites.
 3. The organisation installs the bundle (:func:`install_bundle`), which fits only its own keys.
 
-The founders exchange both as files. Later members exchange them over the network, with an
-invitation (:mod:`veilgrid.deploy.members.invitations`).
+The founding organisations exchange both as files. Later members exchange them over the network,
+with an invitation (:mod:`veilgrid.deploy.members.invitations`).
 """
 
 import io

@@ -70,8 +70,19 @@ def node_text(file: NodeFile) -> str:
         "# The settings of one process. Paths are relative to this file; see docs/deploy.md.",
         f"format = {FORMAT}",
     ]
-    texts = ("node", "deployment", "keys", "state", "data", "attestation", "listen_host", "status")
-    lines += [f"{key} = {toml_string(getattr(file, key))}" for key in texts if getattr(file, key)]
+    string_keys = (
+        "node",
+        "deployment",
+        "keys",
+        "state",
+        "data",
+        "attestation",
+        "listen_host",
+        "status",
+    )
+    lines += [
+        f"{key} = {toml_string(getattr(file, key))}" for key in string_keys if getattr(file, key)
+    ]
     if file.software_root:
         lines.append(f"software_root = {toml_string(file.software_root)}  # not hardware")
         lines.append(f"sealed = {'true' if file.sealed else 'false'}")
@@ -84,7 +95,7 @@ def readme_text(
     """Return the README of a new deployment folder."""
     rows = "\n".join(
         f"| {entry.node} | {entry.role} "
-        f"| {f'{entry.host}:{entry.port}' if entry.port else 'dials only'} "
+        f"| {f'{entry.host}:{entry.port}' if entry.port else 'outgoing only'} "
         f"| {len(entry.buses) or ''} |"
         for entry in processes
     )

@@ -46,7 +46,7 @@ class Turn:
     Attributes
     ----------
     begins_s : seconds since 1970
-        The time at which bids are taken.
+        The gate closure: the time at which the sites' data are read.
     day
         The day that is planned, such as 2026-06-01.
     since
@@ -64,7 +64,7 @@ class Turn:
 
     @property
     def slug(self) -> str:
-        """The name of the run in file names."""
+        """The ID of the run in file names and messages, such as 2026-06-01-1400."""
         return self.name.replace(" from ", "-").replace(":", "")
 
 
@@ -107,12 +107,12 @@ def _runs_around(times: Times, now_s: float) -> Iterator[Turn]:
     """Yield all runs within a few days of a time."""
     zone = ZoneInfo(times.zone)
     today = datetime.fromtimestamp(now_s, UTC).astimezone(zone).date()
-    for ahead in range(-2, 4):
-        day = today + timedelta(days=ahead)
-        eve = day - timedelta(days=1)
-        yield Turn(_timestamp(eve, times.closes, zone), day.isoformat())
-        for since in times.replans:
-            yield Turn(_timestamp(day, since, zone), day.isoformat(), since)
+    for day_offset in range(-2, 4):
+        day = today + timedelta(days=day_offset)
+        previous_day = day - timedelta(days=1)
+        yield Turn(_timestamp(previous_day, times.closes, zone), day.isoformat())
+        for replan_from in times.replans:
+            yield Turn(_timestamp(day, replan_from, zone), day.isoformat(), replan_from)
 
 
 def _timestamp(day: date, text: str, zone: ZoneInfo) -> float:

@@ -68,7 +68,7 @@ def fetch(
 
 
 def connection_problem(error: object) -> str:
-    """Describe a failed connection, telling an untrusted certificate from a missing server."""
+    """Describe a failed connection, distinguishing an untrusted certificate from no server."""
     if isinstance(error, ssl.SSLCertVerificationError):
         return f"has a certificate that is not trusted ({error.verify_message}); check the CA file"
     return f"gives no answer ({error})"

@@ -1,4 +1,8 @@
-"""Generate, replace and inspect the keys in a deployment folder [deploy 6]."""
+"""Generate, replace and inspect the keys in a deployment folder [deploy 6].
+
+Each process has a TLS key with a certificate, a signing key (``NODE.seed``) and a key for its
+journal. *Sealed* keys are encrypted at rest under the root key of software attestation.
+"""
 
 import os
 import shutil
@@ -156,7 +160,7 @@ class KeyFolder:
         Raises
         ------
         InputError
-            A process is a validator, known to the ledger by its key, or has its keys elsewhere.
+            A process is a validator, which the ledger identifies by its key, or has remote keys.
         """
         selected = self._select(nodes)
         remote = self._remote_processes()
@@ -202,25 +206,25 @@ class KeyFolder:
         all certificates, and after ``retire`` the old one is no longer trusted. Every process must
         reload its files between two steps.
         """
-        everyone = list(self.deployment().process)
-        former, following = self.folder / _FORMER, self.folder / _NEXT
+        entries = list(self.deployment().process)
+        former_ca, next_ca = self.folder / _FORMER, self.folder / _NEXT
         if step == "introduce":
-            self._require(not following.exists() and not former.exists(), "is under way already")
-            Authority.create().save(following)
+            self._require(not next_ca.exists() and not former_ca.exists(), "is under way already")
+            Authority.create().save(next_ca)
         elif step == "switch":
-            self._require(following.exists(), "was not introduced")
-            self._require(not former.exists(), "is not retired yet")
-            (self.folder / _CURRENT).rename(former)
-            following.rename(self.folder / _CURRENT)
+            self._require(next_ca.exists(), "was not introduced")
+            self._require(not former_ca.exists(), "is not retired yet")
+            (self.folder / _CURRENT).rename(former_ca)
+            next_ca.rename(self.folder / _CURRENT)
             authority = Authority.load(self.folder / _CURRENT)
-            for entry in everyone:
+            for entry in entries:
                 self._issue(authority, entry, VALID_DAYS)
         else:
-            self._require(former.exists(), "was not switched")
-            shutil.rmtree(former)
-        for entry in everyone:
+            self._require(former_ca.exists(), "was not switched")
+            shutil.rmtree(former_ca)
+        for entry in entries:
             write_public(self.keys / f"{entry.node}.ca.pem", self._trusted_authorities())
-        return [entry.node for entry in everyone]
+        return [entry.node for entry in entries]
 
     def states(self, now_s: float, nodes: Sequence[str] = ()) -> list[KeyState]:
         """Check the key files of some processes, or of all if ``nodes`` is empty."""
@@ -315,7 +319,7 @@ class KeyFolder:
         sealed = is_sealed(seed)
         if seed.is_file() and not sealed and not _is_seed_of(seed, entry.verify_key):
             problems.append(f"{seed.name} is not the key that {DEPLOYMENT} names")
-        address = "dials only" if entry.port is None else f"{entry.host}:{entry.port}"
+        address = "outgoing only" if entry.port is None else f"{entry.host}:{entry.port}"
         return KeyState(
             node=entry.node,
             role=entry.role,
@@ -361,7 +365,7 @@ def _certificate_problems(
     if f"veilgrid://{entry.role}/{entry.node}" not in uris:
         problems.append(f"certificate does not name {entry.role} {entry.node}")
     if f"veilgrid-key:{entry.verify_key}" not in uris:
-        problems.append("certificate vouches for another signature key")
+        problems.append("certificate names another signing key")
     return problems
 
 

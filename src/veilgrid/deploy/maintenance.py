@@ -15,7 +15,7 @@ from veilgrid.pki import Authority, has_same_key, validity_of, write_mounted
 
 JOURNAL_DAYS: Final = 14
 BILLING_DAYS: Final = 100
-"""Bulletins hold the prices and members of a billing period, also for its corrections."""
+"""Daily inputs hold the prices and members of a billing period, which corrections need too."""
 HISTORY_DAYS: Final = 400
 """Plans and their data are needed to settle meter readings, which may come months later."""
 _DAY_S: Final = 86_400.0
@@ -83,19 +83,20 @@ def try_renewal(settings: Settings) -> bool:
 
 
 def prune(settings: Settings, now_s: float) -> list[Path]:
-    """Delete the state of days long past; return what was deleted.
+    """Delete state that is past its retention time, and return the deleted paths.
 
     Only a deployment that plans every day is pruned, and never a member's files or ``plans/``.
     """
     if not settings.deployment.closes:
         return []
-    ages = {"*.journal": JOURNAL_DAYS, "bulletins/*": JOURNAL_DAYS}
-    ages |= dict.fromkeys(("plans/*", "data/*", "meters/*", "sums/*"), HISTORY_DAYS)
+    # The folder "bulletins" holds the operator's daily inputs.
+    retention_days = {"*.journal": JOURNAL_DAYS, "bulletins/*": JOURNAL_DAYS}
+    retention_days |= dict.fromkeys(("plans/*", "data/*", "meters/*", "sums/*"), HISTORY_DAYS)
     if settings.deployment.service_offset:
-        ages["bulletins/*"] = BILLING_DAYS
+        retention_days["bulletins/*"] = BILLING_DAYS
     old = [
         path
-        for pattern, days in ages.items()
+        for pattern, days in retention_days.items()
         for path in sorted(settings.state_folder.glob(pattern))
         if now_s - path.stat().st_mtime > days * _DAY_S
     ]

@@ -25,24 +25,24 @@ _OFFERED: Final = ".offered"
 
 def write_template(folder: Path, node: str, files: Mapping[str, bytes]) -> None:
     """Install the operator's template for a site process without touching the member's data."""
-    home = folder / DATA
-    home.mkdir(mode=0o700, exist_ok=True)
-    data_folder, record = home / node, folder / "nodes" / f".{node}.template"
+    sites_folder = folder / DATA
+    sites_folder.mkdir(mode=0o700, exist_ok=True)
+    data_folder, digest_file = sites_folder / node, folder / "nodes" / f".{node}.template"
     digest = _digest(files)
-    issued = record.read_text(encoding="ascii") if record.is_file() else ""
-    present = _digest(_read_tree(data_folder)) if data_folder.exists() else None
-    if present in (None, issued, digest):
-        if present != digest:
+    installed_digest = digest_file.read_text(encoding="ascii") if digest_file.is_file() else ""
+    current_digest = _digest(_read_tree(data_folder)) if data_folder.exists() else None
+    if current_digest in (None, installed_digest, digest):
+        if current_digest != digest:
             _replace_folder(data_folder, files)
         shutil.rmtree(offered_folder(data_folder), ignore_errors=True)
-        record.parent.mkdir(exist_ok=True)
-        write_private(record, digest.encode())
-    elif digest != issued or offered_folder(data_folder).exists():
+        digest_file.parent.mkdir(exist_ok=True)
+        write_private(digest_file, digest.encode())
+    elif digest != installed_digest or offered_folder(data_folder).exists():
         _replace_folder(offered_folder(data_folder), files)
 
 
 def kept_notices(folder: Path) -> list[str]:
-    """Return a line for each member's folder that was kept although a newer template exists."""
+    """Return a line for each member's folder that a newer template has not replaced."""
     return [
         f"{path.with_suffix('')} holds your own data and was not changed. The operator's template "
         f"is in {path}; only its name, start and tariff are used."
@@ -65,10 +65,10 @@ def open_member_data(data_folder: Path) -> "Scenario":
     """
     from veilgrid.scenario.folders import open_scenario
 
-    scenario, offered = open_scenario(data_folder), offered_folder(data_folder)
-    if not offered.is_dir():
+    scenario, template_folder = open_scenario(data_folder), offered_folder(data_folder)
+    if not template_folder.is_dir():
         return scenario
-    public = open_scenario(offered)
+    public = open_scenario(template_folder)
     local_horizon, public_horizon = (
         f"{horizon.interval_count} intervals of {horizon.interval_minutes} minutes"
         for horizon in (scenario.horizon, public.horizon)
@@ -76,16 +76,22 @@ def open_member_data(data_folder: Path) -> "Scenario":
     if local_horizon != public_horizon:
         problem = f"has {local_horizon}, but the operator now plans {public_horizon}"
         raise InputError(
-            [Finding(str(data_folder), problem, f"adapt your files; {offered} is an example")]
+            [
+                Finding(
+                    str(data_folder), problem, f"adapt your files; {template_folder} is an example"
+                )
+            ]
         )
-    remark = Finding(str(offered), "provides the name, start and tariff; the rest is your own")
+    warning = Finding(
+        str(template_folder), "provides the name, start and tariff; the rest is your own"
+    )
     return replace(
         scenario,
         name=public.name,
         horizon=public.horizon,
         buy=public.buy,
         sell=public.sell,
-        remarks=(*scenario.remarks, remark),
+        remarks=(*scenario.remarks, warning),
     )
 
 

@@ -98,7 +98,7 @@ def client_of(broker: Broker, *, is_v5: bool = False, reconnects: bool = True) -
     Raises
     ------
     SetupError
-        The library is not installed, or the broker's authority cannot be read.
+        The library is not installed, or the broker's CA certificate cannot be read.
     """
     try:
         from paho.mqtt import client as mqtt

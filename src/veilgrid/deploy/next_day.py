@@ -21,11 +21,11 @@ from veilgrid.files import atomic_folder
 from veilgrid.pki import write_private, write_public
 
 REGISTER: Final = "register.day"
-"""The file with the public parameters of a sealed day."""
+"""The file with the public parameters of a day that is planned under MPC (scheme ``sealed``)."""
 PUBLIC: Final = "public"
 """The operator's scenario folder without any device or load: network, horizon and tariff."""
 QUESTION: Final = "committee.toml"
-"""The file with a committee's queries and sources."""
+"""The file with the queries and data sources of a long-running MPC service (a *committee*)."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -38,8 +38,10 @@ class NextDay:
         Its name or path, as written in the membership file.
     buses
         All its sites.
-    register, data_of
-        For a sealed day, as in :class:`~veilgrid.deploy.scaffold.DeploymentPlan`.
+    register
+        The encoded public parameters; empty unless the day is planned under MPC.
+    data_of
+        With public parameters: returns the scenario files for the owner of some buses, by name.
     inputs
         The text of a new ``inputs.toml``, which turns daily inputs on; empty changes nothing.
     """
@@ -68,26 +70,26 @@ def write_next_day(folder: Path, day: NextDay) -> DeploymentFile:
         A file cannot be written.
     """
     path = folder / DEPLOYMENT
-    before = read_deployment(path)
-    findings = list(_bus_mismatches(before, day, str(path)))
+    deployment = read_deployment(path)
+    findings = list(_bus_mismatches(deployment, day, str(path)))
     if findings:
         raise InputError(findings)
-    keys = {"scenario": toml_string(day.scenario), "run": str(before.run + 1)}
+    keys = {"scenario": toml_string(day.scenario), "run": str(deployment.run + 1)}
     if day.register:
         digest = hashlib.sha256(day.register).hexdigest()
         keys |= {"register": toml_string(REGISTER), "register_sha256": toml_string(digest)}
-    operator = next((entry for entry in before.process if entry.role == "operator"), None)
-    if day.inputs and not before.bulletin_port:
-        if not (day.register and before.closes and operator and operator.port):
+    operator = next((entry for entry in deployment.process if entry.role == "operator"), None)
+    if day.inputs and not deployment.bulletin_port:
+        if not (day.register and deployment.closes and operator and operator.port):
             raise InputError([Finding("--prices", "needs a sealed deployment with --closes")])
         keys["bulletin_port"] = str(operator.port + BULLETIN_PORT)
     if day.inputs and (folder / INPUTS).exists():
         raise InputError([Finding("--prices", f"{folder / INPUTS} exists already", "edit it")])
     try:
         if day.register and day.data_of is not None:
-            if day.inputs or before.bulletin_port:
+            if day.inputs or deployment.bulletin_port:
                 write_public_scenario(folder, day.data_of(()), day.inputs)
-            for entry in before.process:
+            for entry in deployment.process:
                 if entry.buses:
                     write_template(folder, entry.node, day.data_of(entry.buses))
             write_public(folder / REGISTER, day.register)
@@ -115,7 +117,7 @@ def _bus_mismatches(before: DeploymentFile, day: NextDay, where: str) -> Iterato
         yield Finding(f"{where}, key buses", problem, "add it with `veilgrid key new --role site`")
     for bus in sorted(owned - set(day.buses)):
         problem = f"bus {bus} is not in scenario {day.scenario}"
-        yield Finding(f"{where}, key buses", problem, "take it out of the process's list")
+        yield Finding(f"{where}, key buses", problem, "remove it from the process's list")
 
 
 def with_keys(text: str, keys: Mapping[str, str]) -> str:

@@ -69,7 +69,7 @@ class Reports:
 def read_reports(folder: Path, horizon: Horizon | None = None) -> Reports:
     """Read both tables of a folder; either may be absent.
 
-    Times without an offset are read on the clock of ``horizon``, and rejected without one.
+    Times without an offset are read in the time zone of ``horizon``, and rejected without one.
 
     Raises
     ------
@@ -165,23 +165,23 @@ def _rows(
         return
     header = sheet.rows[HeaderMatcher(schema).header_row(sheet.rows)[0]][1]
     zones = {label: zone for label in header if (zone := zone_named(label))}
-    finder = HeaderMatcher(replace(schema, also={"time": (*ALIASES["time"], *zones)}))
-    table = table_of(file.name, sheet, finder, notes)
+    matcher = HeaderMatcher(replace(schema, also={"time": (*ALIASES["time"], *zones)}))
+    table = table_of(file.name, sheet, matcher, notes)
     if table is None:
         return
     check_unknown_columns(table, (*schema.required, *schema.optional), notes)
-    clock = horizon and on_clock(horizon, next(iter(zones.values()), None))
+    zoned_horizon = horizon and on_clock(horizon, next(iter(zones.values()), None))
     groups: dict[str, list[Row]] = {}
     for row in table.rows:
         groups.setdefault(row.cells["device"], []).append(row)
     times: dict[int, str] = {}
-    time_notes = Notes()
+    time_diagnostics = Notes()
     for rows in groups.values():
         dated = [row for row in rows if row.cells.get("time") or "time" in schema.required]
-        times |= _times(table, dated, clock, time_notes)
+        times |= _times(table, dated, zoned_horizon, time_diagnostics)
     for row in table.rows:
         yield table, row, times.get(row.line, "")
-    notes.findings += time_notes.findings
+    notes.findings += time_diagnostics.findings
 
 
 def _times(
@@ -196,16 +196,18 @@ def _times(
             if first is not None and first == second and first.tzinfo and first.year > 1:
                 times[row.line] = first.isoformat()
             else:
-                problem = f"is {text!r}, no time with its offset" if text else "is empty"
+                problem = f"is {text!r}, not a time with a UTC offset" if text else "is empty"
                 notes.fault(table.at(row.line, "time"), problem, "e.g. 2026-05-04T21:45:00+02:00")
         return times
     minutes, errors = parse_times(texts, horizon)
     for error in errors:
         notes.fault(table.at(rows[error.positions[0]].line, "time"), error.problem, error.advice)
     return {
-        row.line: (datetime.fromisoformat(horizon.start) + timedelta(minutes=after)).isoformat()
-        for row, after in zip(rows, minutes.tolist(), strict=True)
-        if np.isfinite(after)
+        row.line: (
+            datetime.fromisoformat(horizon.start) + timedelta(minutes=offset_minutes)
+        ).isoformat()
+        for row, offset_minutes in zip(rows, minutes.tolist(), strict=True)
+        if np.isfinite(offset_minutes)
     }
 
 

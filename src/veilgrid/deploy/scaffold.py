@@ -69,9 +69,10 @@ class DeploymentPlan:
         The root key of software attestation, which is created if missing. None puts it next to
         the keys. It is unused if software evidence is not accepted and no key is sealed.
     is_sealed
-        Whether secret keys are sealed under that root.
+        Whether secret keys are encrypted at rest under that root.
     scheme
-        ``masked`` or ``sealed``. If it is empty, the roles of the processes decide.
+        ``masked`` (workers solve transformed subproblems) or ``sealed`` (MPC). If it is empty, the
+        roles of the processes decide.
     register
         The public parameters of a sealed day. If empty, every process reads the whole scenario.
     data_of
@@ -81,9 +82,12 @@ class DeploymentPlan:
     inputs
         The text of ``inputs.toml``; empty if every day is planned with the same parameters.
     services
-        The keys of ``deployment.toml`` that turn live sums and billing on, with their values.
-    closes, zone, ledger
-        See :class:`~veilgrid.deploy.settings.DeploymentFile`.
+        The keys of ``deployment.toml`` that turn real-time control and billing on, with their
+        values.
+    closes
+        The local time of the daily gate closure; if empty, one day is planned.
+    zone, ledger
+        The time zone, and the consensus engine of the ledger.
     """
 
     name: str
@@ -124,7 +128,10 @@ def create(folder: Path, plan: DeploymentPlan) -> list[ProcessEntry]:
     """
     requests = [read_request(path) for path in plan.requests]
     _check(plan, requests)
-    return create_folder(folder, lambda part, home: _fill(part, plan, requests, home))
+    return create_folder(
+        folder,
+        lambda staging_folder, final_folder: _fill(staging_folder, plan, requests, final_folder),
+    )
 
 
 def add(folder: Path, entry: ProcessEntry, valid_days: float) -> ProcessEntry:
@@ -133,14 +140,14 @@ def add(folder: Path, entry: ProcessEntry, valid_days: float) -> ProcessEntry:
     ``verify_key`` of ``entry`` is replaced by that of the new key.
     """
     keys = KeyFolder.open(folder)
-    present = keys.deployment().process
+    existing = keys.deployment().process
     findings = []
-    if any(process.node == entry.node for process in present):
+    if any(process.node == entry.node for process in existing):
         findings.append(Finding(entry.node, "is in the deployment already", "use `key rotate`"))
-    taken = {(process.host, process.port) for process in present if process.port is not None}
+    taken = {(process.host, process.port) for process in existing if process.port is not None}
     if (entry.host, entry.port) in taken:
         findings.append(Finding("--port", f"{entry.host}:{entry.port} is taken already"))
-    owned = {bus for process in present for bus in process.buses}
+    owned = {bus for process in existing for bus in process.buses}
     findings += [
         Finding("--bus", f"{bus} belongs to another process already")
         for bus in entry.buses
@@ -162,7 +169,7 @@ def add(folder: Path, entry: ProcessEntry, valid_days: float) -> ProcessEntry:
         port=entry.port,
         buses=entry.buses,
     )
-    template = read_settings(folder / "nodes" / f"{present[0].node}.toml").file
+    template = read_settings(folder / "nodes" / f"{existing[0].node}.toml").file
     state = f"../state/{added.node}"
     is_owner = bool(added.buses and keys.deployment().register)
     data = f"../{DATA}/{added.node}" if is_owner else ""
@@ -176,35 +183,35 @@ def add(folder: Path, entry: ProcessEntry, valid_days: float) -> ProcessEntry:
 
 
 def _check(plan: DeploymentPlan, requests: Sequence[SigningRequest]) -> None:
-    others = [requested.entry for request in requests for requested in request.processes]
+    requested_entries = [requested.entry for request in requests for requested in request.processes]
     totals = Counter({str(role): count for role, count in plan.counts.items()})
-    totals.update(process.role for process in others)
+    totals.update(process.role for process in requested_entries)
     findings = list(count_findings(totals, "processes"))
-    findings += _request_conflicts(plan, others)
+    findings += _request_conflicts(plan, requested_entries)
     findings += [
         Finding(f"--{role}s", f"is {count}", "0 or more")
         for role, count in plan.counts.items()
         if count < 0
     ]
-    taken = {bus for process in others for bus in process.buses}
+    taken = {bus for process in requested_entries for bus in process.buses}
     sites, buses = plan.counts.get("site", 0), len([b for b in plan.buses if b not in taken])
     if sites > buses:
         problem = f"{sites} processes for the {buses} sites of {plan.scenario}"
-        findings.append(Finding("--sites", problem, f"take {buses} or fewer"))
+        findings.append(Finding("--sites", problem, f"use {buses} or fewer"))
     is_masked = scheme_named(plan.planned_by).uses_masking
     if is_masked and plan.counts.get("validator") and not plan.counts.get("worker"):
         findings.append(
-            Finding("--workers", "no worker solves the masked problems", "take 1 or more")
+            Finding("--workers", "no worker solves the masked problems", "use 1 or more")
         )
     if plan.counts.get("worker") and not plan.counts.get("validator"):
         findings.append(
-            Finding("--validators", "no validator checks the workers' solutions", "take 4")
+            Finding("--validators", "no validator checks the workers' solutions", "use 4")
         )
     needed: Role = "validator" if is_masked else "party"
     if plan.scheme and not totals[needed]:
         findings.append(Finding("--scheme", f"{plan.scheme} without processes of role {needed}"))
     if not totals["party"] and not totals["validator"]:
-        findings.append(Finding("processes", "neither parties nor validators", "take 3 parties"))
+        findings.append(Finding("processes", "neither parties nor validators", "use 3 parties"))
     listening = sum(count for role, count in plan.counts.items() if role != "site")
     listening = max(listening, BULLETIN_PORT if plan.inputs else 0)
     listening += SERVICE_OFFSET if plan.services else 0
@@ -214,7 +221,9 @@ def _check(plan: DeploymentPlan, requests: Sequence[SigningRequest]) -> None:
     if not 0 < plan.valid_days <= 3650:
         findings.append(Finding("--valid-days", f"is {plan.valid_days:g}, must be in 1 … 3650"))
     if plan.ledger == "cometbft" and not findings:
-        findings += engine_findings([*_local_entries(plan, requests), *others], "--ledger")
+        findings += engine_findings(
+            [*_local_entries(plan, requests), *requested_entries], "--ledger"
+        )
     if findings:
         raise InputError(findings)
 
@@ -243,7 +252,7 @@ def _request_conflicts(plan: DeploymentPlan, others: Sequence[ProcessEntry]) -> 
 def _fill(
     folder: Path, plan: DeploymentPlan, requests: Sequence[SigningRequest], home: Path
 ) -> list[ProcessEntry]:
-    """Write all files into ``folder``, which is later renamed to ``home``."""
+    """Write all files into ``folder``, which is later renamed to ``final_folder``."""
     Authority.create(f"{plan.name} development authority"[:64]).save(folder / "authority")
     has_root = plan.is_software_accepted or plan.is_sealed
     provider = _software_root(folder, plan) if has_root else None

@@ -64,9 +64,9 @@ def _unit(home: Path) -> str:
     command = " ".join(
         map(_quote_word, [program] if program else [sys.executable, "-m", "veilgrid"])
     )
-    shell = shlex.quote(str(home)).replace("\n", " ")
-    return f"""# sudo useradd --system veilgrid && sudo chown -R veilgrid: {shell}
-# sudo cp {shell}/{UNIT} /etc/systemd/system/ && sudo systemctl enable --now veilgrid
+    quoted_folder = shlex.quote(str(home)).replace("\n", " ")
+    return f"""# sudo useradd --system veilgrid && sudo chown -R veilgrid: {quoted_folder}
+# sudo cp {quoted_folder}/{UNIT} /etc/systemd/system/ && sudo systemctl enable --now veilgrid
 [Unit]
 Description=veilgrid, all processes of one deployment on this host
 Wants=network-online.target time-sync.target
@@ -126,6 +126,7 @@ def _compose(folder: Path, nodes: Sequence[str]) -> str:
 def _mounts(folder: Path, settings: Settings) -> list[str]:
     """Return the volumes of one process: the public files, and only its own keys and data."""
     node, deployment = settings.me.node, settings.deployment
+    # A committee (a long-running MPC service) writes its statistics to the folder "figures".
     results = "figures" if deployment.scheme == COMMITTEE else "plans"
     writable = [f"keys/{node}.pem", f"state/{node}", results]
     readable = [f"nodes/{node}.toml", POLICY, deployment.register]
@@ -143,8 +144,8 @@ def _mounts(folder: Path, settings: Settings) -> list[str]:
         readable += ["authority", "public", "inputs.toml", "inputs"]
     else:
         readable.append(DEPLOYMENT)
-    present = [name for name in readable if name and (folder / name).exists()]
-    return [_volume(name) for name in writable] + [f"{_volume(name)}:ro" for name in present]
+    existing = [name for name in readable if name and (folder / name).exists()]
+    return [_volume(name) for name in writable] + [f"{_volume(name)}:ro" for name in existing]
 
 
 def _volume(path: str) -> str:

@@ -2,7 +2,8 @@
 
 ``deployment.toml`` is the same for everybody and holds no secret. Each process also has a file of
 its own, ``nodes/NODE.toml``, with the locations of its keys, its state and its policy. The names of
-:mod:`~veilgrid.deploy.deployment_file` can be imported from here as well.
+:mod:`~veilgrid.deploy.deployment_file` can be imported from here as well. That module also explains
+the schemes ``sealed`` (MPC), ``masked`` and ``committee``.
 """
 
 import hashlib
@@ -87,8 +88,10 @@ class MqttFile(msgspec.Struct, frozen=True, kw_only=True):
     ----------
     broker
         ``HOST[:PORT]``.
-    user, password_file, authority, prefix, discovery
-        As the options of ``veilgrid devices``; paths are relative to the process's file.
+    user, password_file, authority
+        The credentials and the broker's CA certificate; paths are relative to the process's file.
+    prefix, discovery
+        The prefixes of veilgrid's own topics and of Home Assistant's discovery topics.
     """
 
     broker: str
@@ -118,8 +121,8 @@ class NodeFile(msgspec.Struct, frozen=True, kw_only=True):
     software_root
         The root key of software attestation, for development; empty for none [attestation 5].
     sealed
-        Whether ``NODE.seed`` and ``NODE.journal-key`` are sealed, and ``NODE.key`` is encrypted,
-        under that root [attestation 6].
+        Whether ``NODE.seed`` and ``NODE.journal-key`` are sealed (encrypted at rest), and
+        ``NODE.key`` is encrypted, under that root [attestation 6].
     status
         The ``HOST:PORT`` that serves ``/health`` and ``/metrics``; empty for none.
     hardware
@@ -247,13 +250,13 @@ class Settings:
         mqtt = self.file.mqtt
         if mqtt is None:
             return None
-        password, authority = (
+        password, ca_file = (
             _beside(self.path, name) if name else None
             for name in (mqtt.password_file, mqtt.authority)
         )
         where = f"{self.path}, key mqtt"
         names = {"prefix": mqtt.prefix, "discovery": mqtt.discovery}
-        return broker_at(mqtt.broker, mqtt.user, password, authority, where=where, **names)
+        return broker_at(mqtt.broker, mqtt.user, password, ca_file, where=where, **names)
 
     def read_public_parameters(self) -> bytes:
         """Return the public parameters, checked against their hash in the membership file.
@@ -271,8 +274,8 @@ class Settings:
             raise SetupError(f"{path} cannot be read ({error.strerror}); {advice}") from None
         if hashlib.sha256(content).hexdigest() != self.deployment.register_sha256:
             raise SetupError(
-                f"{path} is not the register that {self.deployment_path} names; copy the present "
-                "one here"
+                f"{path} does not hold the public parameters that {self.deployment_path} names; "
+                "copy the current file here"
             )
         return content
 
@@ -372,18 +375,18 @@ def read_settings(path: Path) -> Settings:
         raise ConfigError(findings)
     membership_path = _beside(path, file.deployment)
     deployment = read_deployment(membership_path)
-    own_entries = [entry for entry in deployment.process if entry.node == file.node]
-    if not own_entries:
+    matching_entries = [entry for entry in deployment.process if entry.node == file.node]
+    if not matching_entries:
         problem = f"is {file.node!r}, which {membership_path} does not list"
         raise ConfigError([Finding(f"{path}, key node", problem, "add it with `veilgrid key new`")])
-    has_devices = own_entries[0].role == "site" and bool(deployment.closes)
+    has_devices = matching_entries[0].role == "site" and bool(deployment.closes)
     if file.mqtt is not None and deployment.scheme != COMMITTEE and not has_devices:
         advice = "`veilgrid devices` publishes plans"
         problem = "is for a committee, or for a site process that plans every day"
         raise ConfigError([Finding(f"{path}, key mqtt", problem, advice)])
     return Settings(
         path=path,
-        me=own_entries[0],
+        me=matching_entries[0],
         deployment=deployment,
         deployment_path=membership_path,
         file=file,

@@ -101,8 +101,8 @@ def apply_reports(scenario: Scenario, reports: Reports) -> Scenario:
         devices.append(device if forecast is None else replace(device, available_mw=forecast))  # type: ignore[type-var]
     if updated:
         notes.remark("forecasts", f"are those that {', '.join(updated)} reported")
-    remarks = (*scenario.remarks, *reports.remarks, *dict.fromkeys(notes.remarks))
-    result = replace(scenario, devices=tuple(devices), remarks=remarks)
+    warnings = (*scenario.remarks, *reports.remarks, *dict.fromkeys(notes.remarks))
+    result = replace(scenario, devices=tuple(devices), remarks=warnings)
     return begun_with(result, stored, "devices reported") if stored else result
 
 
@@ -181,11 +181,13 @@ def _forecast(
         notes.remark(where, f"is not used: it is for {first} to {last}, outside the horizon")
         return None
     length = horizon.interval_minutes
-    shared = overlaps(edges[:-1], edges[1:], length, horizon.interval_count)
-    covered = shared @ np.isfinite(powers).astype(np.float64)
-    is_covered, means = np.isclose(covered, length), shared @ np.nan_to_num(powers) / length
-    if partly := np.count_nonzero(~is_covered & (covered > 0.0)):
-        notes.remark(where, f"is not used in {partly} interval(s) that it covers only in part")
+    overlap = overlaps(edges[:-1], edges[1:], length, horizon.interval_count)
+    covered = overlap @ np.isfinite(powers).astype(np.float64)
+    is_covered, means = np.isclose(covered, length), overlap @ np.nan_to_num(powers) / length
+    if partial_count := np.count_nonzero(~is_covered & (covered > 0.0)):
+        notes.remark(
+            where, f"is not used in {partial_count} interval(s) that it covers only in part"
+        )
     if not is_covered.any():
         return None
     peak, rating = float(means[is_covered].max()), float(getattr(device, "p_max_mw", np.inf))
@@ -198,7 +200,7 @@ def _forecast(
         notes.remark(where, f"is not used: it {problem}", "is the unit right?")
         return None
     if peak > _ROUNDING * rating > 0.0:
-        notes.remark(where, problem, "the forecast counts, p_max does not cut it")
+        notes.remark(where, problem, "the forecast is used and is not clipped to p_max")
     return np.asarray(np.where(is_covered, means, scheduled))
 
 
@@ -207,10 +209,10 @@ def _timeline(
 ) -> tuple[Floats, Floats]:
     """Return edges in minutes and the power between them, NaN if unknown. Later steps win."""
     start = datetime.fromisoformat(horizon.start)
-    begins = np.array(
+    starts = np.array(
         [(datetime.fromisoformat(step.time) - start) / timedelta(minutes=1) for step in steps]
     )
-    spans = np.clip([begins, begins + [step.minutes for step in steps]], 0.0, horizon.minutes)
+    spans = np.clip([starts, starts + [step.minutes for step in steps]], 0.0, horizon.minutes)
     edges = np.unique(np.round(spans, 6))
     powers, replaced = np.full(len(edges) - 1, np.nan), []
     for step, (low, high) in zip(steps, np.searchsorted(edges, np.round(spans, 6)).T, strict=True):

@@ -1,4 +1,4 @@
-"""Messages of ABCI as CometBFT 0.38 reads them, framed, and a whole recorded conversation."""
+"""The encoding and framing of ABCI messages for CometBFT 0.38, and a recorded session."""
 
 import asyncio
 import json
@@ -22,7 +22,7 @@ KINDS = [field.name for field in abci.Request.DESCRIPTOR.fields]
 
 
 @pytest.mark.parametrize("kind", KINDS)
-def test_every_answer_says_of_which_kind_it_is(kind: str) -> None:
+def test_every_response_states_its_kind(kind: str) -> None:
     """CometBFT stops at a response whose oneof is not set, and empty parts are easily lost."""
     answer = Chain(GENESIS, CountingApplication()).handle(abci.request(kind))
     expected = kind if kind not in ("init_chain", "finalize_block") else "exception"
@@ -31,7 +31,7 @@ def test_every_answer_says_of_which_kind_it_is(kind: str) -> None:
     assert abci.kind_of(abci.Response.FromString(octets)) == expected
 
 
-def test_a_request_of_no_kind_is_answered_and_not_raised_at() -> None:
+def test_a_request_of_unknown_kind_gets_an_error_response() -> None:
     assert abci.kind_of(Chain(GENESIS, CountingApplication()).handle(abci.Request())) == "exception"
 
 
@@ -48,14 +48,14 @@ def test_a_request_of_no_kind_is_answered_and_not_raised_at() -> None:
         ),
     ],
 )
-def test_octets_are_those_of_the_published_numbers(message: Any, octets: str) -> None:
-    """Written down by hand from the fields' numbers: a renumbered field would not be seen else."""
+def test_the_encoding_uses_the_published_field_numbers(message: Any, octets: str) -> None:
+    """The bytes are derived from the field numbers, so that a renumbered field is detected."""
     assert abci.framed(message).hex() == octets
 
 
 @given(texts=st.lists(st.text(max_size=300), min_size=1, max_size=5), cut=st.integers(1, 50))
 def test_messages_arrive_whole_however_they_are_cut(texts: list[str], cut: int) -> None:
-    """Sockets hand over octets, not messages."""
+    """A socket delivers a stream of bytes without message boundaries."""
     stream = b"".join(abci.framed(abci.request("echo", message=text)) for text in texts)
     buffer, found = bytearray(), []
     for start in range(0, len(stream), cut):
@@ -68,7 +68,7 @@ def test_messages_arrive_whole_however_they_are_cut(texts: list[str], cut: int) 
 
 @pytest.mark.parametrize("head", ["ffffffff7f", "ffffffffffffff"])
 def test_a_length_that_cannot_be_ends_the_connection(head: str) -> None:
-    """Memory is not promised to whoever names a number."""
+    """An oversized length prefix must not make the server allocate memory."""
     with pytest.raises(ValueError, match="bytes"):
         abci.unframed(bytearray(bytes.fromhex(head)))
 
@@ -89,8 +89,8 @@ async def _talk(path: Path, messages: list[list[str]]) -> list[str]:
     return answers
 
 
-def test_a_recorded_conversation_is_answered_as_it_was(tmp_path: Path) -> None:
-    """The engine accepted these answers; whoever replays its blocks must give the same ones."""
+def test_a_recorded_session_gets_the_same_responses(tmp_path: Path) -> None:
+    """CometBFT accepted these responses; a replay of its blocks must give the same ones."""
     answers = asyncio.run(_talk(tmp_path / "application.sock", CONVERSATION))
     assert answers == [answer for _, answer in CONVERSATION]
     kinds = {abci.kind_of(abci.Request.FromString(bytes.fromhex(m))) for m, _ in CONVERSATION}
@@ -98,8 +98,8 @@ def test_a_recorded_conversation_is_answered_as_it_was(tmp_path: Path) -> None:
 
 
 @given(octets=st.binary(max_size=200))
-def test_octets_of_anybody_do_not_raise(octets: bytes) -> None:
-    """Transactions come from whoever reaches the engine."""
+def test_arbitrary_transaction_bytes_do_not_raise(octets: bytes) -> None:
+    """Anyone who can reach CometBFT can submit arbitrary bytes as a transaction."""
     chain = Chain(GENESIS, CountingApplication())
     assert chain.handle(abci.request("check_tx", tx=octets)).check_tx.code
     assert chain.handle(abci.request("process_proposal", txs=[octets])).process_proposal.status == 2

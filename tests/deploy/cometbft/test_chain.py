@@ -1,4 +1,4 @@
-"""The same application on both engines: what a chain executes, refuses and repeats."""
+"""The ABCI application: what it executes and rejects, and its agreement with the built-in pBFT."""
 
 from typing import Any
 
@@ -26,7 +26,7 @@ from veilgrid.ledger.workload import CountingApplication
 
 
 class Driven:
-    """A chain asked as the engine asks it."""
+    """Calls the ABCI application as CometBFT does."""
 
     def __init__(self, chain: Chain | None = None) -> None:
         self.chain = chain or Chain(GENESIS, CountingApplication())
@@ -47,7 +47,7 @@ class Driven:
 
 @pytest.mark.parametrize("seed", range(6))
 def test_batches_of_our_replicas_lead_to_the_same_state_under_the_other_engine(seed: int) -> None:
-    """The same application on both: digests of records, state, clients' table and batches."""
+    """Both engines give the same digests of records, state, client table and batches."""
     world = ledger_world("honest", seed, requests=20)
     node = next(n for n in REPLICAS if not any(isinstance(r, Installed) for r in world.records(n)))
     known: dict[bytes, Batch] = {NOTHING_DIGEST: Batch(())}
@@ -84,7 +84,7 @@ def test_a_block_without_requests_changes_nothing() -> None:
 
 
 def test_a_block_is_executed_once_although_it_is_asked_for_twice() -> None:
-    """An engine that fell over between a block and its commit asks again."""
+    """An engine that crashed between a block and its commit sends the block again."""
     driven = Driven()
     driven.block(transaction(1))
     block = [transaction(2)]
@@ -99,7 +99,7 @@ def test_a_block_is_executed_once_although_it_is_asked_for_twice() -> None:
 
 
 @pytest.mark.parametrize("height", [0, 1, 3])
-def test_a_block_at_another_height_is_refused(height: int) -> None:
+def test_a_block_at_another_height_is_rejected(height: int) -> None:
     """A gap in the order is a fork."""
     driven = Driven()
     driven.block(transaction(1))
@@ -108,8 +108,8 @@ def test_a_block_at_another_height_is_refused(height: int) -> None:
     assert driven.chain.service.last(CLIENTS[0]) == 1
 
 
-def test_another_chain_is_refused() -> None:
-    """Votes name the chain, which names the ledger."""
+def test_another_chain_is_rejected() -> None:
+    """Votes contain the chain ID, which identifies the ledger."""
     chain = Chain(GENESIS, CountingApplication())
     wrong = chain.handle(abci.request("init_chain", chain_id="veilgrid-0"))
     assert abci.kind_of(wrong) == "exception"
@@ -138,8 +138,8 @@ def _system(operation: bytes) -> bytes:
         _system(configure_operation(GENESIS)),
     ],
 )
-def test_what_no_client_has_signed_is_refused_at_each_step(octets: bytes) -> None:
-    """At the door, in a proposal, and, whatever a quorum decided, in a block."""
+def test_an_unsigned_request_is_rejected_at_each_step(octets: bytes) -> None:
+    """It is rejected in CheckTx, in a proposal, and even in a block that a quorum has decided."""
     driven = Driven()
     assert driven.check(octets) == MALFORMED
     assert list(driven.ask("prepare_proposal", txs=[octets], max_tx_bytes=1 << 20).txs) == []
@@ -149,7 +149,7 @@ def test_what_no_client_has_signed_is_refused_at_each_step(octets: bytes) -> Non
 
 
 def test_a_replayed_request_is_executed_once() -> None:
-    """A request that is on the wire can be sent by anybody, as often as he likes."""
+    """Anyone who has seen a request can replay it any number of times."""
     driven = Driven()
     one = transaction(1)
     assert driven.check(one) == OK
@@ -161,7 +161,7 @@ def test_a_replayed_request_is_executed_once() -> None:
 
 
 def test_a_proposal_keeps_each_clients_order_and_the_bounds() -> None:
-    """The engine's pool is in the order of arrival."""
+    """The mempool holds requests in the order of their arrival."""
     driven = Driven()
     later = [transaction(k) for k in (3, 1, 2, 5)] + [transaction(1, CLIENTS[1])]
     asked = driven.ask("prepare_proposal", txs=later, max_tx_bytes=1 << 20)
@@ -178,8 +178,8 @@ def test_a_proposal_keeps_each_clients_order_and_the_bounds() -> None:
     assert driven.ask("process_proposal", txs=list(chosen.txs)).status == ACCEPT
 
 
-def test_answers_are_found_again() -> None:
-    """Who missed the block asks for its result."""
+def test_results_can_be_queried_later() -> None:
+    """A client that has missed the block can query its result."""
     driven = Driven()
     data = driven.block(transaction(1)).tx_results[0].data
     assert driven.ask("query", path="reply", data=encode((CLIENTS[0], 1))).value == data
@@ -201,7 +201,7 @@ def test_a_request_whose_predecessor_never_came_leaves_the_pool() -> None:
     assert driven.check(lonely) == OK, "it may come again"
 
 
-def test_an_engine_that_fell_over_in_the_first_block_hears_the_same_genesis() -> None:
+def test_an_engine_that_crashed_in_the_first_block_gets_the_same_genesis() -> None:
     """With another digest its validator would disagree with all others about block 1."""
     driven = Driven()
     begun = driven.ask("init_chain", chain_id=chain_id_of(GENESIS)).app_hash
@@ -212,7 +212,7 @@ def test_an_engine_that_fell_over_in_the_first_block_hears_the_same_genesis() ->
 
 
 def test_a_block_as_long_as_any_genesis_allows_is_answered() -> None:
-    """Whoever proposes chooses the length: 17 MiB must end in a refusal, not in silence."""
+    """The proposer chooses the length: a block of 17 MiB must be rejected, and not ignored."""
     asked = abci.request("process_proposal", txs=[bytes(17 << 20)], height=1)
     octets = abci.unframed(bytearray(abci.framed(asked)))
     assert octets is not None

@@ -98,15 +98,15 @@ def local_run(
     scenario: Scenario, out: Path | None, *, once: bool, as_json: bool
 ) -> Iterator[LocalRun]:
     """Serve a dashboard of ``out`` or of a temporary folder. SIGINT or SIGTERM ends the block."""
-    remarks = tell(scenario.remarks)
+    warnings = tell(scenario.remarks)
     with _interrupt_on_signals(), tempfile.TemporaryDirectory(prefix="veilgrid-up-") as temporary:
         folder = out if out is not None else Path(temporary)
         folder.mkdir(parents=True, exist_ok=True)
         (folder / EVENTS).touch()
         with dashboard(folder) as url:
-            run = LocalRun(folder, url, remarks, once, as_json)
-            for remark in remarks:
-                run.write_event("note", source=scenario.name, text=remark)
+            run = LocalRun(folder, url, warnings, once, as_json)
+            for warning in warnings:
+                run.write_event("note", source=scenario.name, text=warning)
             try:
                 yield run
             except KeyboardInterrupt:

@@ -1,4 +1,8 @@
-"""``veilgrid up --scheme masked``: plan a masked day with one process per role."""
+"""``veilgrid up --scheme masked``: plan a day with one local process per role.
+
+In this scheme, untrusted workers solve randomly transformed subproblems, and the validators of a
+ledger verify the solutions.
+"""
 
 from pathlib import Path
 
@@ -23,7 +27,7 @@ def up_masked(
 ) -> int:
     """Plan a day, show its progress and return the exit code."""
     day = scenario.day()
-    size = _size(validators, workers, site_processes, len(day.flexible))
+    counts = _size(validators, workers, site_processes, len(day.flexible))
 
     def show_step(step: StepEnded) -> None:
         residuals = {"primal": step.primal, "dual": step.dual}
@@ -31,7 +35,7 @@ def up_masked(
 
     with (
         local_run(scenario, out, once=once, as_json=as_json) as run,
-        deployed(day, size, on_exit=run.show_exit) as running,
+        deployed(day, counts, on_exit=run.show_exit) as running,
     ):
         run.show_processes(running.deployment, role_to_kill="validator")
         running.wait(_DAY_TIMEOUT_S, show_step)

@@ -1,4 +1,4 @@
-"""``veilgrid up --scheme sealed``: run the parties, sites and operator as local processes.
+"""``veilgrid up --scheme sealed``: run the MPC parties, sites and operator as local processes.
 
 The output holds only what the operator may know: the public outputs and the payments.
 """
@@ -32,7 +32,7 @@ def up_sealed(
     once: bool,
     as_json: bool,
 ) -> int:
-    """Run a sealed day in local processes with a dashboard; return the exit code."""
+    """Plan a day under MPC in local processes with a dashboard; return the exit code."""
     day = scenario.day()
     _check(party_count, site_processes)
     public = PublicDay.of(day, Limits.of(day.network))

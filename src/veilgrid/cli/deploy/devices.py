@@ -132,10 +132,10 @@ def devices(
             handler = device_handler(agent, first_line(token_file))
             server = stack.enter_context(ThreadServer(handler, http, "choose another --http"))
             log(f"set-points are at http://{server.address}/DEVICE/power")
-        last = datetime.now(UTC) + timedelta(seconds=ONCE_S) if once else end
+        stop_time = datetime.now(UTC) + timedelta(seconds=ONCE_S) if once else end
 
         def is_over() -> bool:
-            return is_interrupted() or datetime.now(UTC) >= last
+            return is_interrupted() or datetime.now(UTC) >= stop_time
 
         if mqtt is not None:
             names = {"prefix": prefix, "discovery": discovery}

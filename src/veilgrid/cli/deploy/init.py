@@ -52,8 +52,8 @@ _MASKED_WARNING = (
 @click.option(
     "--scheme",
     type=click.Choice(SCHEMES),
-    help="Scheme that protects the sites' data. Default: masked, or sealed with --request or "
-    "--validators 0.",
+    help="Scheme that protects the sites' data: sealed (MPC) or masked (transformed subproblems). "
+    "Default: masked, or sealed with --request, --prices, --community-price or --validators 0.",
 )
 @click.option("--parties", type=int, help="Number of MPC parties, 3 to 7; 4 are recommended.")
 @click.option("--validators", type=int, help="Number of validators, 3f + 1. Default: 4 if masked.")
@@ -63,7 +63,7 @@ _MASKED_WARNING = (
     default="embedded",
     help="Consensus engine of the ledger. Default: embedded.",
 )
-@click.option("--workers", type=int, help="Number of masked solvers. Default: 2 if masked.")
+@click.option("--workers", type=int, help="Number of third-party solvers. Default: 2 if masked.")
 @click.option(
     "--host", default="127.0.0.1", help="Address on which the processes listen. Default: 127.0.0.1."
 )
@@ -76,11 +76,13 @@ _MASKED_WARNING = (
 @click.option(
     "--production", is_flag=True, help="Write a policy that rejects software attestation."
 )
-@click.option("--seal", is_flag=True, help="Seal secret keys under the software root.")
+@click.option(
+    "--seal", is_flag=True, help="Encrypt secret keys under the root key of software attestation."
+)
 @click.option(
     "--software-root",
     type=click.Path(dir_okay=False, path_type=Path),
-    help="File of the software root key, created if missing. Default: next to the keys.",
+    help="Root key file of software attestation, created if missing. Default: next to the keys.",
 )
 @click.option(
     "--request",
@@ -151,7 +153,7 @@ def init(
         advice = "name a file elsewhere with --software-root"
         raise InputError([Finding("--seal", problem, advice)])
     loaded = open_scenario(scenario)
-    remarks = tell(loaded.remarks)
+    warnings = tell(loaded.remarks)
     buses = tuple(str(site.name) for site in loaded.day().sites)
     vacant_count = len(set(buses) - {bus for entry in requested for bus in entry.buses})
     if requested and context.get_parameter_source("sites") != ParameterSource.COMMANDLINE:
@@ -165,11 +167,11 @@ def init(
         counts[role] = max(
             counts[role] - len([entry for entry in requested if entry.role == role]), 0
         )
-    has_bulletin = bool(closes and uses_mpc(scheme) and counts["operator"])
-    if (prices or community_price) and not has_bulletin:
+    has_daily_inputs = bool(closes and uses_mpc(scheme) and counts["operator"])
+    if (prices or community_price) and not has_daily_inputs:
         problem = "needs --closes, the scheme sealed, and the operator on this host"
         raise InputError([Finding("--prices" if prices else "--community-price", problem)])
-    plan = scaffold.DeploymentPlan(
+    spec = scaffold.DeploymentPlan(
         name=name or folder.absolute().name,
         scenario=_reference(scenario, folder),
         buses=buses,
@@ -184,13 +186,13 @@ def init(
         register=_public_parameters(loaded) if uses_mpc(scheme) else b"",
         data_of=lambda buses: loaded.own_part(buses).files(),
         requests=requests,
-        inputs=inputs_text(prices) if has_bulletin else "",
+        inputs=inputs_text(prices) if has_daily_inputs else "",
         services=_services(loaded, community_price, is_hosted=not requests),
         closes=closes,
         zone=zone,
         ledger=ledger,
     )
-    processes = scaffold.create(folder, plan)
+    processes = scaffold.create(folder, spec)
     party_count = sum(entry.role == "party" for entry in processes)
     if requests and counts["party"] > (party_count - 1) // 2:
         click.echo(
@@ -199,9 +201,9 @@ def init(
             err=True,
         )
     if as_json:
-        click.echo(json.dumps(_summary(folder, plan, processes) | {"remarks": remarks}))
+        click.echo(json.dumps(_summary(folder, spec, processes) | {"remarks": warnings}))
     else:
-        _show(folder, plan, processes)
+        _show(folder, spec, processes)
         if uses_mpc(scheme):
             _warn_small_groups(loaded)
     return 0
@@ -223,7 +225,7 @@ def _next_day(
         raise InputError(findings)
     before = KeyFolder.open(folder).deployment()
     loaded = open_scenario(scenario)
-    remarks = tell(loaded.remarks)
+    warnings = tell(loaded.remarks)
     is_sealed = uses_mpc(before.scheme)
     day = NextDay(
         scenario=_reference(scenario, folder),
@@ -241,7 +243,7 @@ def _next_day(
     name = f"{loaded.name} run {after.run}"
     if as_json:
         summary = {"path": str(folder), "name": after.name, "scenario": after.scenario, "day": name}
-        click.echo(json.dumps({**summary, "remarks": remarks}))
+        click.echo(json.dumps({**summary, "remarks": warnings}))
         return 0
     copied = f"{DEPLOYMENT} and {REGISTER}" if is_sealed else DEPLOYMENT
     click.echo(f"the next day is {name}; copy {copied} to every host")
@@ -255,7 +257,7 @@ def _next_day(
 
 
 def _services(scenario: Scenario, price: str, *, is_hosted: bool) -> dict[str, object]:
-    """Return the keys of ``deployment.toml`` that turn live sums and billing on."""
+    """Return the keys of ``deployment.toml`` that turn real-time control and billing on."""
     if not price:
         return {}
     from veilgrid.billing.terms_input import parse_amount
@@ -354,7 +356,7 @@ def _show(folder: Path, plan: scaffold.DeploymentPlan, processes: list[ProcessEn
             f"{roles['party']}, one failed party stops the day"
         )
     if plan.services:
-        click.echo(f"live sums and billing use the port {SERVICE_OFFSET} above each listed port")
+        click.echo(f"live control and billing use the port {SERVICE_OFFSET} above each listed port")
     elif plan.inputs:
         click.echo("live control and billing are off; --community-price turns them on")
     if plan.ledger == "cometbft":

@@ -59,7 +59,7 @@ def join(
 ) -> int:
     """Join a deployment with keys that are generated in DIR and never leave it.
 
-    With an invitation, this one command joins a running community. The founders instead write a
+    With an invitation, this one command joins a running community. Founding members instead write a
     request with --role or --bus, send it to the operator, and install the BUNDLE that comes back.
     Neither way ever changes your own data.
 
@@ -145,9 +145,11 @@ def _connect_devices(folder: Path, nodes: list[str], address: str) -> None:
     if not paths or not read_settings(paths[0]).deployment.closes:
         raise InputError([Finding("--mqtt", "is for a site process that plans every day")])
     for path in paths:
-        present = read_settings(path).file.mqtt
-        if present is None:
+        configured = read_settings(path).file.mqtt
+        if configured is None:
             with path.open("a", encoding="utf-8") as file:
                 file.write(f"\n[mqtt]\nbroker = {json.dumps(address)}\n")
-        elif present.broker != address:
-            raise InputError([Finding(str(path), f"names the broker {present.broker}", "edit it")])
+        elif configured.broker != address:
+            raise InputError(
+                [Finding(str(path), f"names the broker {configured.broker}", "edit it")]
+            )

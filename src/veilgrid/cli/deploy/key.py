@@ -67,7 +67,7 @@ def new(
         }
         click.echo(json.dumps(summary))
     else:
-        click.echo(f"{role} {node} signs under {added.verify_key}")
+        click.echo(f"{role} {node} has the public signing key {added.verify_key}")
         click.echo(f"wrote {config}; copy deployment.toml to everybody again")
     return 0
 
@@ -94,7 +94,7 @@ def rotate(
     """Issue new TLS keys and certificates to each NODE, or to all processes."""
     _check_days(valid_days)
     if signature and not nodes:
-        advice = "a new signature key is a new identity: do it for one process at a time"
+        advice = "a new signing key is a new identity: do it for one process at a time"
         raise InputError([Finding("NODE", "is missing for --signature", advice)])
     keys = KeyFolder.open(folder)
     rotated = keys.rotate_signatures(nodes) if signature else keys.rotate(nodes, valid_days)
@@ -130,12 +130,12 @@ def authority(
     changed = keys.replace_authority(step)
     if requests_in(folder):
         write_bundles(folder)
-    following = {"introduce": "switch", "switch": "retire", "retire": None}[step]
+    next_step = {"introduce": "switch", "switch": "retire", "retire": None}[step]
     if as_json:
-        click.echo(json.dumps({"step": step, "changed": changed, "next": following}))
+        click.echo(json.dumps({"step": step, "changed": changed, "next": next_step}))
     else:
         click.echo(f"{step}: wrote files of {len(changed)} processes in {keys.keys}")
-        click.echo(f"{_SIGNAL}, then --step {following}" if following else _SIGNAL)
+        click.echo(f"{_SIGNAL}, then --step {next_step}" if next_step else _SIGNAL)
     return 0
 
 
@@ -216,7 +216,7 @@ def attest(
     else:
         source = f"{evidence.kind} hardware" if hardware else "software, NOT hardware"
         click.echo(f"quoted by {source}: {measurement.hex()}")
-        click.echo(f"wrote {path}; whoever asked checks it with")
+        click.echo(f"wrote {path}; the verifier checks it with")
         click.echo(
             f"  veilgrid verify --attestation {path} --policy {settings.policy_path} "
             f"--public-key {settings.me.verify_key} --nonce {nonce}"
@@ -247,7 +247,7 @@ def _show_states(states: list[KeyState]) -> None:
     from rich.table import Table
 
     table = Table(box=None, pad_edge=False)
-    for name in ("process", "role", "address", "days left", "sealed", "signs under"):
+    for name in ("process", "role", "address", "days left", "sealed", "signing key"):
         table.add_column(name, no_wrap=True)
     for state in states:
         days_left = "–" if state.days_left is None else f"{state.days_left:.1f}"

@@ -49,7 +49,7 @@ def node(
     out: Path | None,
     rehearse: int,
     health: bool,
-    seed: int | None,  # noqa: ARG001 - part of the contract
+    seed: int | None,  # noqa: ARG001 - every command accepts --seed
     as_json: bool,
 ) -> int:
     """Run one process of a deployment that `veilgrid init` has created.
@@ -79,36 +79,40 @@ def node(
     from veilgrid.deploy.node.main import DailyRunner, DayRunner, Options
     from veilgrid.deploy.preflight import check_files
 
-    for remark in check_files(settings, time.time()):
-        _log.warning("%s", remark)
+    for warning in check_files(settings, time.time()):
+        _log.warning("%s", warning)
     exits_after_day = once or as_json
     options = Options(wait_s=wait_s, linger_s=linger_s, stays=not exits_after_day, out=out)
-    board = StatusRegistry(settings.me.node, settings.me.role)
+    status_registry = StatusRegistry(settings.me.node, settings.me.role)
     with contextlib.ExitStack() as stack:
         stack.enter_context(
-            background_maintenance(settings, lambda s: board.update(certificate_expires_s=s))
+            background_maintenance(
+                settings, lambda s: status_registry.update(certificate_expires_s=s)
+            )
         )
         if settings.file.status:
             try:
-                stack.enter_context(StatusServer(board, settings.file.status))
+                stack.enter_context(StatusServer(status_registry, settings.file.status))
             except SetupError as error:
-                _log.error("%s; the day is planned all the same", error)
+                _log.error("%s; planning continues without the status server", error)
         if settings.deployment.service_offset or settings.file.mqtt is not None:
             from veilgrid.deploy.service.runner import running_services
             from veilgrid.report.statements import render_files
 
             plans = out or settings.deployment_path.parent / "plans"
-            stack.enter_context(running_services(settings, plans, render_files, board.update))
+            stack.enter_context(
+                running_services(settings, plans, render_files, status_registry.update)
+            )
         if settings.deployment.closes:
             days = DailyRunner(
                 lambda: read_settings(config),
                 options,
-                board,
+                status_registry,
                 rehearse or (1 if exits_after_day else 0),
             )
             code, result = days.run(), days.found
         else:
-            day = DayRunner(settings, options, board)
+            day = DayRunner(settings, options, status_registry)
             code, result = day.run(), day.found
     if as_json and result:
         click.echo(json.dumps(result))
@@ -116,7 +120,7 @@ def node(
 
 
 def _run_committee(settings: Settings, wait_s: float, out: Path | None, *, has_end: bool) -> int:
-    """Run a process of a committee until it is stopped."""
+    """Run a process of a committee (a long-running MPC service) until it is stopped."""
     if has_end:
         problem = "apply to planning days; a committee runs until it is stopped"
         raise InputError([Finding("--once, --json, --rehearse", problem, "leave them out")])
@@ -124,16 +128,18 @@ def _run_committee(settings: Settings, wait_s: float, out: Path | None, *, has_e
     from veilgrid.deploy.node.health import StatusRegistry, StatusServer
     from veilgrid.deploy.preflight import check_files
 
-    for remark in check_files(settings, time.time()):
-        _log.warning("%s", remark)
-    board = StatusRegistry(settings.me.node, settings.me.role)
+    for warning in check_files(settings, time.time()):
+        _log.warning("%s", warning)
+    status_registry = StatusRegistry(settings.me.node, settings.me.role)
     with contextlib.ExitStack() as stack:
         stack.enter_context(
-            background_maintenance(settings, lambda s: board.update(certificate_expires_s=s))
+            background_maintenance(
+                settings, lambda s: status_registry.update(certificate_expires_s=s)
+            )
         )
         if settings.file.status:
-            stack.enter_context(StatusServer(board, settings.file.status))
-        return CommitteeProcess(settings, board, wait_s, out).run()
+            stack.enter_context(StatusServer(status_registry, settings.file.status))
+        return CommitteeProcess(settings, status_registry, wait_s, out).run()
 
 
 def _check(wait_s: float, linger_s: float, rehearse: int) -> None:

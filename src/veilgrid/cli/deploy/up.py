@@ -18,7 +18,8 @@ from veilgrid.scenario import BUNDLED_DAY
     "--scheme",
     type=click.Choice(["masked", "sealed"]),
     default="masked",
-    help="Scheme that protects the sites' data. Default: masked.",
+    help="Scheme that protects the sites' data: sealed (MPC) or masked (transformed subproblems). "
+    "Default: masked.",
 )
 @click.option(
     "--validators",
@@ -59,7 +60,7 @@ def up(
     out: Path | None,
     once: bool,
     rehearse: int,
-    seed: int | None,  # noqa: ARG001 - part of the contract
+    seed: int | None,  # noqa: ARG001 - every command accepts --seed
     as_json: bool,
 ) -> int:
     """Plan SCENARIO with one process per role on this machine, connected by mutual TLS.

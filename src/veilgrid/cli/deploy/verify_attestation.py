@@ -36,22 +36,24 @@ def verify_evidence_files(
         findings.append(
             Finding("--policy", "is missing; evidence is checked against a policy", advice)
         )
-    is_pair = public_key is not None and nonce is not None
-    if is_pair == (report_data is not None) or (public_key is None) != (nonce is None):
+    has_key_and_nonce = public_key is not None and nonce is not None
+    if has_key_and_nonce == (report_data is not None) or (public_key is None) != (nonce is None):
         problem = "give either --public-key and --nonce, or --report-data"
         advice = "evidence that is not bound to a challenge could be a replay"
         findings.append(Finding("options", problem, advice))
     if findings or policy is None:
         raise InputError(findings)
     if report_data is not None:
-        bound = hexadecimal("--report-data", report_data, BINDING_LENGTH)
+        expected_report_data = hexadecimal("--report-data", report_data, BINDING_LENGTH)
     else:
         key = hexadecimal("--public-key", public_key or "", KEY_LENGTH)
-        bound = binding(key, hexadecimal("--nonce", nonce or "", NONCE_LENGTH_MIN))
-    rules, now_s = read_policy(policy), _parse_now(now)
+        expected_report_data = binding(key, hexadecimal("--nonce", nonce or "", NONCE_LENGTH_MIN))
+    parsed_policy, now_s = read_policy(policy), _parse_now(now)
     entries = []
     for path in paths:
-        verdict = examine(decode(path.read_bytes(), str(path)), rules, now_s, bound)
+        verdict = examine(
+            decode(path.read_bytes(), str(path)), parsed_policy, now_s, expected_report_data
+        )
         claims = verdict.claims
         entries.append(
             {

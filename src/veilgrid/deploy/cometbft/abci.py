@@ -105,10 +105,13 @@ def _build_classes() -> tuple[type[Any], type[Any]]:
                 field.type_name = f".{_PACKAGE}.{base_type}"
 
     add("ExecTxResult", _RESULT)
-    for side, kinds in (("Request", _REQUESTS), ("Response", _RESPONSES)):
+    for direction, kinds in (("Request", _REQUESTS), ("Response", _RESPONSES)):
         for key, (_, fields) in kinds.items():
-            add(side + _camel(key), fields)
-        add(side, {key: (number, side + _camel(key)) for key, (number, _) in kinds.items()})
+            add(direction + _camel(key), fields)
+        add(
+            direction,
+            {key: (number, direction + _camel(key)) for key, (number, _) in kinds.items()},
+        )
         message = file.message_type[-1]
         message.oneof_decl.add(name="value")
         for field in message.field:
@@ -116,8 +119,8 @@ def _build_classes() -> tuple[type[Any], type[Any]]:
     pool = descriptor_pool.DescriptorPool()
     pool.Add(file)
     classes = [
-        message_factory.GetMessageClass(pool.FindMessageTypeByName(f"{_PACKAGE}.{side}"))
-        for side in ("Request", "Response")
+        message_factory.GetMessageClass(pool.FindMessageTypeByName(f"{_PACKAGE}.{direction}"))
+        for direction in ("Request", "Response")
     ]
     return classes[0], classes[1]
 

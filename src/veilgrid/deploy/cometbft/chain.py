@@ -1,8 +1,8 @@
 """The ABCI application, which executes CometBFT's blocks on a replica's service [ledger 11.1].
 
 A transaction is a signed :class:`~veilgrid.ledger.pbft.messages.Request`. A block with transactions
-gets the next sequence number. An empty block changes nothing, or CometBFT would never stop making
-blocks.
+gets the next sequence number. An empty block must change nothing, because otherwise CometBFT would
+never stop making blocks.
 """
 
 import hashlib
@@ -49,8 +49,8 @@ def chain_id_of(genesis: Configuration, day: str = "") -> str:
 
     Each day has its own chain, so that no vote of one day counts on another.
     """
-    name = digest_of("day", genesis.digest() + day.encode()) if day else genesis.digest()
-    return f"veilgrid-{name.hex()[:32]}"
+    digest = digest_of("day", genesis.digest() + day.encode()) if day else genesis.digest()
+    return f"veilgrid-{digest.hex()[:32]}"
 
 
 def node_id_of(verify_key: bytes) -> str:
@@ -134,9 +134,9 @@ class Chain:
 
     def _decode(self, data: bytes) -> Request | None:
         """Decode a transaction; return None unless it is a request that its client has signed."""
-        name = hashlib.sha256(data).digest()
-        if name in self._checked:
-            return self._checked[name]
+        digest = hashlib.sha256(data).digest()
+        if digest in self._checked:
+            return self._checked[digest]
         try:
             request = _request(data)
         except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
@@ -157,7 +157,7 @@ class Chain:
             return None
         if len(self._checked) >= _CHECKED_MAX:
             del self._checked[next(iter(self._checked))]
-        self._checked[name] = request
+        self._checked[digest] = request
         return request
 
     def _check(self, call: Any) -> Any:
@@ -210,39 +210,39 @@ class Chain:
         requests = [self._decode(tx) for tx in call.txs]
         known = [request for request in requests if request is not None]
         length = sum(len(operation) for request in known for operation in request.operations)
-        is_sound = (
+        is_valid = (
             len(known) == len(requests) <= BATCH_REQUEST_COUNT_MAX and length <= BATCH_LENGTH_MAX
         )
-        return abci.response("process_proposal", status=ACCEPT if is_sound else REJECT)
+        return abci.response("process_proposal", status=ACCEPT if is_valid else REJECT)
 
     def _finalize(self, call: Any) -> Any:
         """Execute a decided block. A repeated request for it gets the same response."""
         transactions = list(call.txs)
-        name = digest_of("cometbft block", encode(transactions))
-        if self._last is not None and self._last[:2] == (call.height, name):
+        digest = digest_of("cometbft block", encode(transactions))
+        if self._last is not None and self._last[:2] == (call.height, digest):
             return self._last[2]
         if call.height != self.height + 1:
             error = f"block {call.height} after {self.height}: the application is at another height"
             return abci.response("exception", error=error)
         requests = [self._decode(tx) for tx in transactions]
-        done = self._execute([request for request in requests if request is not None])
+        executed = self._execute([request for request in requests if request is not None])
         self.height = call.height
         self._app_hash = self._state_hash()
         response = abci.response(
             "finalize_block",
-            tx_results=[self._result(request, done) for request in requests],
+            tx_results=[self._result(request, executed) for request in requests],
             app_hash=self._app_hash,
         )
-        self._last = (self.height, name, response)
+        self._last = (self.height, digest, response)
         return response
 
     def _execute(self, requests: Sequence[Request]) -> set[tuple[str, int]]:
         if not requests:
             return set()
         ordered = Ordered(self.service.sequence + 1, Batch(tuple(requests)))
-        done, _ = self.service.execute(ordered.sequence, ordered.batch)
+        executed, _ = self.service.execute(ordered.sequence, ordered.batch)
         self._on_ordered(ordered)
-        return _request_ids(done)
+        return _request_ids(executed)
 
     def _result(self, request: Request | None, done: set[tuple[str, int]]) -> dict[str, Any]:
         if request is None:

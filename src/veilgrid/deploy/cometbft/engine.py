@@ -213,7 +213,7 @@ class LocalNet:
                 process.wait(10)
         shutil.rmtree(self.folder, ignore_errors=True)
 
-    # -- inside ----------------------------------------------------------------------------------
+    # -- helpers ---------------------------------------------------------------------------------
 
     def _create_validator(self, index: int, p2p_port: int, rpc_port: int) -> _Validator:
         home = self.folder / f"validator-{index + 1}"

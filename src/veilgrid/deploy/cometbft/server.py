@@ -44,7 +44,7 @@ def _answer(chain: Chain, buffer: bytearray, writer: Any) -> bool:
     """Answer every complete message in the buffer; return whether anything was written."""
     is_written = False
     while (body := abci.unframed(buffer)) is not None:
-        answer = chain.handle(abci.Request.FromString(body))
-        writer.write(abci.framed(answer))
+        response = chain.handle(abci.Request.FromString(body))
+        writer.write(abci.framed(response))
         is_written = True
     return is_written

@@ -38,7 +38,7 @@ _log = logging.getLogger("veilgrid.node")
 
 
 def beside_engine(part: Part, settings: Settings, agreement: LedgerAgreement) -> Part:
-    """Return a validator's part with an engine that runs for as long as it does.
+    """Return a validator's protocol with a CometBFT engine as its background task.
 
     Raises
     ------
@@ -51,7 +51,7 @@ def beside_engine(part: Part, settings: Settings, agreement: LedgerAgreement) ->
     def build(records: Sequence[Any]) -> Machine:
         return _EngineRouter(part.build(records), queue)
 
-    async def beside(node_process: NodeProcess) -> None:
+    async def run_engine(node_process: NodeProcess) -> None:
         chain = Chain(
             agreement.genesis,
             application_of(agreement),
@@ -67,11 +67,11 @@ def beside_engine(part: Part, settings: Settings, agreement: LedgerAgreement) ->
                     await _forward_requests(queue, sockets / "rpc", engine)
         raise SetupError(f"CometBFT has ended; {home / 'log'} says: {end_of(home / 'log')}")
 
-    return replace(part, build=build, beside=beside)
+    return replace(part, build=build, beside=run_engine)
 
 
 class _EngineRouter:
-    """A machine whose requests for the engine go into a queue, not onto a link."""
+    """A state machine wrapper that puts requests for the engine into a queue."""
 
     def __init__(self, machine: Machine, queue: "asyncio.Queue[Request]") -> None:
         self._machine, self._queue = machine, queue
@@ -105,8 +105,8 @@ def _submit(path: Path, request: Request) -> None:
     try:
         with Rpc(path, _RPC_TIMEOUT_S) as rpc:
             rpc.submit(encode(request))
-    except RunAborted as refusal:  # Usually it already has the request from another validator.
-        _log.debug("CometBFT rejects a request of %s: %s", request.client, refusal)
+    except RunAborted as rejection:  # Usually it already has the request from another validator.
+        _log.debug("CometBFT rejects a request of %s: %s", request.client, rejection)
     except (OSError, http.client.HTTPException) as error:
         _log.warning("CometBFT does not answer: %s", error)
 

@@ -35,7 +35,7 @@ class LiveControl(Protocol):
         ...
 
     def take_reading(self, label: str, payload: bytes) -> str:
-        """Take a site's meter reading; return why it is rejected, or an empty text."""
+        """Store a site's meter reading; return why it is rejected, or an empty string."""
         ...
 
 
@@ -49,7 +49,7 @@ class DeviceAgent:
     log
         Receives a log line about each report.
     signals
-        Returns the prices and envelope of each site.
+        Returns the prices and the operating envelope of each site.
     control
         Receives meter readings; its set-points replace the planned ones.
     """
@@ -90,7 +90,7 @@ class DeviceAgent:
             )
             if not problem:
                 write_reports(self._folder, self._reports)
-        self.log(f"{label}: report {problem or 'taken'}")
+        self.log(f"{label}: report {problem or 'accepted'}")
         return label, problem
 
 
@@ -104,8 +104,8 @@ class AgreedPlans:
     def __call__(self, now: datetime) -> Sequence[Schedule]:
         """Return the newest plan that has begun, or else the first that will."""
         days = [devices for devices, _ in self._recent() if devices]
-        begun = [day for day in days if day[0].starts[0] <= now]
-        return begun[-1] if begun else next(iter(days), [])
+        started = [day for day in days if day[0].starts[0] <= now]
+        return started[-1] if started else next(iter(days), [])
 
     def signals(self) -> list[SiteSignals]:
         """Return the signals of each site over the recent plans, so that they include tomorrow."""
@@ -113,19 +113,19 @@ class AgreedPlans:
         for _, sites in self._recent():
             for site in sites:
                 earlier = slots.get(site.label, [])
-                is_joined = bool(earlier) and earlier[-1].end == site.slots[0].start
+                is_contiguous = bool(earlier) and earlier[-1].end == site.slots[0].start
                 is_current = bool(earlier) and earlier[-1].end > datetime.now(UTC)
-                if is_joined or not is_current:
-                    slots[site.label] = [*(earlier if is_joined else ()), *site.slots]
-        return [SiteSignals(label, joined) for label, joined in slots.items()]
+                if is_contiguous or not is_current:
+                    slots[site.label] = [*(earlier if is_contiguous else ()), *site.slots]
+        return [SiteSignals(label, site_slots) for label, site_slots in slots.items()]
 
     def _recent(self) -> list[tuple[list[Schedule], list[SiteSignals]]]:
         cache = {}
-        for plan, data in list(plan_files(self._settings).values())[-3:]:
-            envelopes = envelope_path(self._settings.state_folder, plan.stem)
+        for plan_path, data_folder in list(plan_files(self._settings).values())[-3:]:
+            envelopes = envelope_path(self._settings.state_folder, plan_path.stem)
             size = envelopes.stat().st_size if envelopes.exists() else 0
-            key = plan, plan.stat().st_mtime_ns, size
-            cache[key] = self._cache.get(key) or self._read(plan, data)
+            key = plan_path, plan_path.stat().st_mtime_ns, size
+            cache[key] = self._cache.get(key) or self._read(plan_path, data_folder)
         self._cache = cache
         return list(cache.values())
 
@@ -135,6 +135,7 @@ class AgreedPlans:
         signals, envelopes = [], read_envelopes(self._settings.state_folder, plan.stem) or {}
         for site in sites:
             if not self._sites or site["site"] in self._sites:
+                # The key "kept" of a stored plan holds the site's solution vector and load.
                 load_mw = np.asarray(site["kept"]["load_p"]) * scenario.network.base_mva
                 demand_mw = load_mw - sum(np.asarray(device["p_mw"]) for device in site["devices"])
                 price = np.asarray(site["price"]) if "price" in site else None

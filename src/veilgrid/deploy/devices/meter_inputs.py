@@ -66,7 +66,7 @@ class IntervalMeter:
         self._time_s, self._reading = -1, MeterValue("")
 
     def __call__(self, offer: RoundOffer) -> float | None:
-        """Return the reading for a round."""
+        """Return the reading for a round of aggregation that the coordinator has announced."""
         return self.at(offer.opening.time_s, max(offer.every_s, offer.hold_s // _STALE))
 
     def differs(self, sent: object) -> bool:
@@ -76,7 +76,7 @@ class IntervalMeter:
     def at(self, time_s: int, every_s: int) -> float | None:
         """Return the reading of the interval that ends at a time, or print why there is none.
 
-        A meter that has stopped must not count for ever, so a reading that is older than two
+        A meter that has stopped must not be used indefinitely, so a reading that is older than two
         intervals of ``every_s`` is dropped.
         """
         with self._lock:
@@ -98,7 +98,7 @@ def number_in(text: str, pick: str | None) -> tuple[float, str]:
     Parameters
     ----------
     text
-        A number, a row of cells of which the last counts, or JSON.
+        A number, a row of cells of which the last is used, or JSON.
     pick
         The path to the number in JSON: keys and indices, separated by dots.
     """
@@ -127,7 +127,7 @@ def number_in(text: str, pick: str | None) -> tuple[float, str]:
 
 
 def _last_cell(row: str) -> tuple[str, str]:
-    """Return the last cell of a row with a decimal point, or why a comma has two meanings."""
+    """Return the last cell of a row with a decimal point, or why its comma is ambiguous."""
     separator = next((sign for sign in ";\t" if sign in row), ",")
     if re.fullmatch(r"[-+]?\d{1,6},\d+", row):
         return "", "may end with one number or two; put ; between cells, or write a point"
@@ -205,9 +205,9 @@ def _state_metadata(text: str, pick: str | None) -> tuple[float | None, str]:
     attributes = state.get("attributes")
     has_unit = pick == "state" and isinstance(attributes, dict)
     unit = (attributes if has_unit else state).get("unit_of_measurement") or ""  # type: ignore[union-attr]
-    stamp = state.get("last_reported") or state.get("last_updated") or state.get("last_changed")
+    timestamp = state.get("last_reported") or state.get("last_updated") or state.get("last_changed")
     try:
-        return datetime.fromisoformat(str(stamp)).timestamp(), str(unit)
+        return datetime.fromisoformat(str(timestamp)).timestamp(), str(unit)
     except (ValueError, OverflowError):
         return None, str(unit)
 
@@ -276,7 +276,7 @@ def url_reader(address: str, pick: str | None, access: Access) -> Callable[[], M
 class TopicReader:
     """A reader for the last message of an MQTT topic. It reconnects until the broker answers.
 
-    A retained message may be of any age, so it counts only if it carries its own time.
+    A retained message may be of any age, so it is used only if it carries its own time.
     """
 
     def __init__(self, broker: Broker, topic: str, pick: str | None) -> None:

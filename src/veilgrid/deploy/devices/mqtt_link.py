@@ -31,7 +31,7 @@ from veilgrid.deploy.mqtt import Broker, client_of
 from veilgrid.errors import TransportError
 
 WAIT_S: Final = 15.0
-"""Timeout for the broker's answers."""
+"""The timeout for the broker's responses."""
 _POLL_S: Final = 0.1
 _REFRESH_S: Final = 1.0
 """Plans are read this often. Live set-points are compared at every poll."""
@@ -162,7 +162,8 @@ class DeviceLink:
     def run(self, until: Callable[[], bool], *, withdraws: bool = True) -> None:
         """Serve until ``until`` returns true, and reconnect whenever the broker goes away.
 
-        At the end the set-points are withdrawn; without ``withdraws`` they stay until they expire.
+        At the end the set-points are withdrawn; without ``withdraws`` they remain until they
+        expire.
 
         Raises
         ------
@@ -183,20 +184,20 @@ class DeviceLink:
                 return
 
     def _run_connected(self, until: Callable[[], bool], *, withdraws: bool) -> None:
-        link = _Connection(self._broker, self._status)
+        connection = _Connection(self._broker, self._status)
         try:
             # A connection has one last will, so the status that all agents share needs its own.
-            shared = _Connection(self._broker, self._shared_status, is_v5=link.is_v5)
+            shared = _Connection(self._broker, self._shared_status, is_v5=connection.is_v5)
             try:
-                self._serve(link, shared, until)
+                self._serve(connection, shared, until)
             finally:
                 shared.close()
         finally:
             now = datetime.now(UTC)
             for schedule in self._known.values():
                 if withdraws or schedule.interval(now) is None:
-                    link.publish(withdrawal_messages(schedule, self._broker.prefix))
-            link.close()
+                    connection.publish(withdrawal_messages(schedule, self._broker.prefix))
+            connection.close()
 
     def _serve(self, link: _Connection, shared: _Connection, until: Callable[[], bool]) -> None:
         prefix, where = self._broker.prefix, self._broker.address
@@ -211,15 +212,15 @@ class DeviceLink:
             if abs(now.timestamp() - refreshed_s) >= _REFRESH_S:
                 refreshed_s, devices = now.timestamp(), self._agent.schedules()
                 sites = {site.label: signal_payloads(site, now) for site in self._agent.signals()}
-                present = devices, [schedule.interval(now) for schedule in devices], sites
+                current_state = devices, [schedule.interval(now) for schedule in devices], sites
                 self._sites = sites.keys()
-                if present != published:
+                if current_state != published:
                     self._publish_devices(link, devices, now)
                     self._publish_sites(link, now)
                     statuses = self._status, self._shared_status
                     link.publish(Message(topic, "online") for topic in statuses)
                     self._confirm(link, len(devices), is_first=published is None)
-                    published = present
+                    published = current_state
             if live != published_live:
                 self._publish_setpoints(link, with_aliases(self._agent.schedules()), now)
                 published_live = live
@@ -278,13 +279,16 @@ class DeviceLink:
 
     def _publish_sites(self, link: _Connection, now: datetime) -> None:
         for site in self._agent.signals():
-            payloads, home = signal_payloads(site, now), f"{self._broker.prefix}/sites/{site.label}"
+            payloads, site_topic = (
+                signal_payloads(site, now),
+                f"{self._broker.prefix}/sites/{site.label}",
+            )
             end = next((slot.end for slot in site.slots if slot.end > now), now)
-            messages = [Message(f"{home}/{name}", payloads.get(name, "")) for name in SIGNALS]
+            messages = [Message(f"{site_topic}/{name}", payloads.get(name, "")) for name in SIGNALS]
             link.publish(messages, (end - now).total_seconds())
 
     def _on_reading(self, link: _Connection, label: str, message: Any) -> None:
-        """Pass a meter reading on. Readings are frequent, so only a new verdict is published."""
+        """Forward a meter reading. Readings are frequent, so only a changed status is published."""
         control = self._agent.control
         if control is None or label not in self._sites:
             return  # The site belongs to another agent, or has never been planned.
@@ -294,7 +298,7 @@ class DeviceLink:
             problem = control.take_reading(label, bytes(message.payload))
         if self._verdicts.get(label) != problem:
             self._verdicts[label] = problem
-            self._agent.log(f"{label}: meter reading {problem or 'taken'}")
+            self._agent.log(f"{label}: meter reading {problem or 'accepted'}")
             topic = f"{self._broker.prefix}/sites/{label}/meter/taken"
             link.publish([Message(topic, problem or "yes")])
 

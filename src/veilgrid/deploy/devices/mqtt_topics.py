@@ -42,7 +42,7 @@ class LiveSetpoint(NamedTuple):
     """The real-time controller's instruction, which replaces the planned power until it expires.
 
     ``mode`` is ``live``, ``self-consumption``, or ``local`` for a device that controls itself.
-    ``contributors`` is the number of site processes in the live sum, or 0 without one.
+    ``contributors`` is the number of site processes whose flexibility was aggregated for it, or 0.
     """
 
     mode: str
@@ -82,8 +82,8 @@ class Schedule:
 
     def interval(self, now: datetime) -> int | None:
         """Return the interval at a moment; ``None`` before the first and after the last."""
-        passed = (now - self.starts[0]) // timedelta(minutes=self.minutes)
-        return passed if 0 <= passed < len(self.starts) else None
+        index = (now - self.starts[0]) // timedelta(minutes=self.minutes)
+        return index if 0 <= index < len(self.starts) else None
 
     def valid_until(self, now: datetime) -> datetime | None:
         """Return when the present set-point expires; ``None`` if there is none."""
@@ -122,8 +122,8 @@ def make_schedules(
     horizon, result = scenario.horizon, []
     starts = [start.astimezone(UTC) for start in horizon.local_times()]
     names = [device.name for device in scenario.devices]
-    labels, plain = unique_labels(names), [label_of(name) for name in names]
-    for device, label, former in zip(scenario.devices, labels, plain, strict=True):
+    labels, plain_labels = unique_labels(names), [label_of(name) for name in names]
+    for device, label, plain_label in zip(scenario.devices, labels, plain_labels, strict=True):
         planned = series.get(device.name)
         if planned is None or (sites and str(device.bus) not in sites):
             continue
@@ -141,7 +141,9 @@ def make_schedules(
                 stored_kwh=stored_kwh,
                 capacity_kwh=capacity_kwh if stored_kwh and math.isfinite(capacity_kwh) else 0.0,
                 has_forecast=hasattr(device, "available_mw"),
-                alias=former if former != label and plain.count(former) == 1 else "",
+                alias=plain_label
+                if plain_label != label and plain_labels.count(plain_label) == 1
+                else "",
             )
         )
     return result
@@ -157,12 +159,12 @@ def unique_labels(names: Sequence[str]) -> list[str]:
 
     A name in a non-Latin script, or one whose label would collide, gets a digest as a suffix.
     """
-    plain = [label_of(name) for name in names]
+    plain_labels = [label_of(name) for name in names]
     labels = []
-    for name, label in zip(names, plain, strict=True):
+    for name, label in zip(names, plain_labels, strict=True):
         letters = (unicodedata.name(letter, "") for letter in name if letter.isalpha())
         is_latin = all(letter.startswith("LATIN") for letter in letters)
-        if name == label or (is_latin and label.strip("_-") and plain.count(label) == 1):
+        if name == label or (is_latin and label.strip("_-") and plain_labels.count(label) == 1):
             labels.append(label)
         else:
             digest = hashlib.sha256(unicodedata.normalize("NFC", name).encode()).hexdigest()
@@ -225,8 +227,8 @@ def schedule_message(schedule: Schedule, prefix: str) -> Message:
     """Return the whole schedule of a device."""
     entries = [
         {"start": start.isoformat(), "kw": round(power, 4)}
-        | ({"kwh": round(schedule.stored_kwh[at], 4)} if schedule.stored_kwh else {})
-        for at, (start, power) in enumerate(zip(schedule.starts, schedule.power_kw, strict=True))
+        | ({"kwh": round(schedule.stored_kwh[index], 4)} if schedule.stored_kwh else {})
+        for index, (start, power) in enumerate(zip(schedule.starts, schedule.power_kw, strict=True))
     ]
     return Message(f"{prefix}/{schedule.label}/schedule", json.dumps({"schedule": entries}))
 
@@ -257,7 +259,7 @@ def instruction_message(schedule: Schedule, now: datetime, prefix: str) -> Messa
 
 
 def withdrawal_messages(schedule: Schedule, prefix: str) -> list[Message]:
-    """Return the messages that replace retained set-points while no plan holds."""
+    """Return the messages that replace retained set-points while no plan applies."""
     payloads = {"power": "None", "setpoint": _LOCAL}
     payloads |= {"energy": "None"} if schedule.stored_kwh else {}
     return [Message(f"{prefix}/{schedule.label}/{kind}", text) for kind, text in payloads.items()]
@@ -325,8 +327,8 @@ def _apply_forecast(text: str, schedule: Schedule, reports: Reports) -> tuple[Re
     if len(powers) > STEP_COUNT_MAX:
         return reports, schedule.label, f"has {len(powers)} steps; the limit is {STEP_COUNT_MAX}"
     steps = [
-        Step((start + timedelta(minutes=minutes * at)).isoformat(), minutes, power / 1000.0)
-        for at, power in enumerate(powers)
+        Step((start + timedelta(minutes=minutes * index)).isoformat(), minutes, power / 1000.0)
+        for index, power in enumerate(powers)
     ]
     forecasts = {**reports.forecasts, schedule.device: steps}
     return replace(reports, forecasts=forecasts), schedule.label, ""

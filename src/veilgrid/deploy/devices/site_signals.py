@@ -1,4 +1,4 @@
-"""Each site's prices and envelope in the forms that evcc and EMHASS read.
+"""Each site's prices and operating envelope in the forms that evcc and EMHASS read.
 
 sites/SITE/tariff/grid     [{"start", "end", "value"}, …] in currency/kWh, as evcc's rates
 sites/SITE/tariff/feedin   the same for exported energy
@@ -80,8 +80,8 @@ def site_signals(
     price : (interval,), currency/MWh
         The community's price at the site; without one the tariff applies.
     envelope_kw : (lower or upper, interval)
-        Its operating envelope. Without one, the limits reach from zero to the planned exchange, for
-        which the network was checked.
+        Its operating envelope. Without one, the limits reach from zero to the planned net demand,
+        for which the network was checked.
     """
     names = [str(bus.name) for bus in scenario.network.buses]
     index, horizon = names.index(site), scenario.horizon

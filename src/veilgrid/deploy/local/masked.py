@@ -1,4 +1,8 @@
-"""Run a masked day with operator, validators, workers and sites as processes [masked 11]."""
+"""Run a day of the ``masked`` scheme with every role in a local process [masked 11].
+
+In this scheme, sites send randomly transformed ADMM subproblems to untrusted workers, and the
+validators of a ledger verify the solutions. A *step* is one such verified iteration.
+"""
 
 import tempfile
 from collections.abc import Callable, Iterator, Mapping, Sequence
@@ -84,7 +88,7 @@ def build_process(
     randomness: Randomness,
     verify_keys: Mapping[NodeId, bytes],
 ) -> Machine:
-    """Build the machine of any role, with software attestation; a factory for processes."""
+    """Build the state machine of any role, with software attestation; a factory for processes."""
     machine = build_role(me, arguments.role, records, signer, randomness, verify_keys)
     agreement = with_keys(arguments.role.agreement, verify_keys)
     if not needs_evidence(me, agreement):
@@ -123,7 +127,7 @@ class MaskedProcesses:
 
     @property
     def seconds(self) -> float:
-        """The time from the start of the operator's machine to its last outcome."""
+        """The time from the start of the operator's state machine to its last outcome."""
         return self.deployment.seconds(NodeId(self.agreement.operator))
 
     def wait(self, timeout_s: float, watch: Callable[[StepEnded], None] | None = None) -> bool:
@@ -135,8 +139,8 @@ class MaskedProcesses:
                 if watch is not None:
                     watch(step)
             self._reported_steps = len(steps)
-            is_gone = not self.deployment.is_running(NodeId(self.agreement.operator))
-            return self.result is not None or is_gone
+            has_exited = not self.deployment.is_running(NodeId(self.agreement.operator))
+            return self.result is not None or has_exited
 
         return self.deployment.wait_until(is_over, timeout_s) and self.result is not None
 

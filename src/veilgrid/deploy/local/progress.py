@@ -1,4 +1,4 @@
-"""Wrappers of a sealed day's state machines that report progress to the supervising process.
+"""State machine wrappers that report the progress of ADMM under MPC to the supervising process.
 
 A party reports only public outputs. Sites report their final ADMM states, from which the next day
 is warm-started. These are as secret as their data and go only to the process that supplied it.
@@ -27,7 +27,7 @@ class BidsGathered(msgspec.Struct, frozen=True, tag="Gathered"):
 
 
 class Iterated(msgspec.Struct, frozen=True, tag=True):
-    """The public outputs of one iteration; cost and gap are in price units."""
+    """The public outputs of one iteration; cost and gap are in the public unit of prices."""
 
     iteration: int
     cost: float
@@ -69,10 +69,10 @@ class WatchedParty:
         history = self._party.schedule.history
         if len(history) < self._reported_count:
             self._reported_count = 0  # ADMM has restarted.
-        fresh, self._reported_count = history[self._reported_count :], len(history)
+        new_entries, self._reported_count = history[self._reported_count :], len(history)
         return [
             Decide(Iterated(entry.iteration, entry.cost, entry.gap, entry.residual))
-            for entry in fresh
+            for entry in new_entries
         ]
 
 

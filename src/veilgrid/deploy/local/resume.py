@@ -1,4 +1,4 @@
-"""The journals from which an interrupted sealed run resumes.
+"""The journals from which an interrupted run under MPC (scheme ``sealed``) resumes.
 
 The folder ``DIR.unfinished``, next to the results folder, holds a key and journals encrypted under
 it, all readable only by their owner. One journal has the keys of all participants, and each process
@@ -156,6 +156,10 @@ def kept(
 ) -> Iterator[UnfinishedDay]:
     """Open or create the journals of a sealed day, and log whether it resumes.
 
+    ``is_by_processes`` is true if the participants run as separate processes.
+    ``is_alone_in_network`` is true if the stand-alone baseline respects the network limits; the
+    committed bids depend on that choice.
+
     Raises
     ------
     InputError
@@ -276,10 +280,10 @@ def _read_header(
         for node in sorted({record.node for record in legacy}):
             path, node_key = _journal_of(folder, key, NodeId(node))
             path.unlink(missing_ok=True)
-            machine = Journal.open(path, Codec(MachineRecords), node_key)
+            node_journal = Journal.open(path, Codec(MachineRecords), node_key)
             for record in legacy:
                 if record.node == node:
-                    machine.append(record.record)
-            machine.close()
+                    node_journal.append(record.record)
+            node_journal.close()
         journal.compact([header])
     return header

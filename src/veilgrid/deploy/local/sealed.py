@@ -1,8 +1,8 @@
-"""Run a sealed day with one process per party, connected by mutual TLS.
+"""Plan a day under MPC (scheme ``sealed``) with one process per party, connected by mutual TLS.
 
 The sites share a few processes, each of which receives only its own sites' data. The settlement
-agent is another process. The supervising process holds all data, distributes it, and collects each
-site's private outputs.
+agent, which learns only the payments, is another process. The supervising process holds all data,
+distributes it, and collects each site's private outputs.
 """
 
 from collections.abc import Callable, Iterator, Mapping
@@ -116,9 +116,11 @@ def sealed_specs(
 ) -> list[ProcessSpec]:
     """Return the processes of a day: the parties, the site processes and the settlement agent."""
     keys, groups = participants.keys, participants.groups(day)
-    homes = {bus: group for group, buses in groups.items() for bus in buses}
-    agreement = replace(keys.agreement(participants.name, participants.degree), groups=homes)
-    agreed, packed = PackedAgreement.of(agreement), pack_public(public)
+    process_of_bus = {bus: group for group, buses in groups.items() for bus in buses}
+    agreement = replace(
+        keys.agreement(participants.name, participants.degree), groups=process_of_bus
+    )
+    packed_agreement, packed_public = PackedAgreement.of(agreement), pack_public(public)
     alone = alone or plans_alone(day)
 
     def spec(node: NodeId, role: str, factory: str, records: str, arguments: Any) -> ProcessSpec:
@@ -135,14 +137,14 @@ def sealed_specs(
         )
 
     def site_arguments(buses: list[int]) -> SiteArguments:
-        me = "its own process"
+        recipient = "its own process"
         return SiteArguments(
-            agreed,
-            packed,
+            packed_agreement,
+            packed_public,
             {bus: pack_site(day.sites[bus]) for bus in buses},
             {bus: octets_of(alone[bus]) for bus in buses},
-            {bus: keys.site_seeds[bus].reveal_to(me) for bus in buses},
-            {bus: keys.sites[bus].salt_key.reveal_to(me) for bus in buses},
+            {bus: keys.site_seeds[bus].reveal_to(recipient) for bus in buses},
+            {bus: keys.sites[bus].salt_key.reveal_to(recipient) for bus in buses},
             None if start is None else _states_of(start, buses),
         )
 
@@ -152,9 +154,11 @@ def sealed_specs(
             "party",
             _PARTY_FACTORY,
             "veilgrid.sealed.messages:Record",
-            PartyArguments(agreed, packed, bytes(box), participants.patience_ns),
+            PartyArguments(
+                packed_agreement, packed_public, bytes(decryption_key), participants.patience_ns
+            ),
         )
-        for name, box in zip(agreement.parties, keys.boxes, strict=True)
+        for name, decryption_key in zip(agreement.parties, keys.boxes, strict=True)
     ]
     sites = [
         spec(
@@ -167,7 +171,7 @@ def sealed_specs(
         for group, buses in groups.items()
     ]
     seed = keys.agent.seed.reveal_to("its own process")
-    agent_arguments = AgentArguments(agreed, public.register.unit, seed)
+    agent_arguments = AgentArguments(packed_agreement, public.register.unit, seed)
     factory = "veilgrid.sealed.assembly:build_agent"
     return [
         *parties,
@@ -217,7 +221,7 @@ class SealedDay:
     ) -> bool:
         """Wait until all processes have finished the day; return False on timeout.
 
-        ``watch`` is called with each progress report of a process.
+        ``on_progress`` is called with each progress report of a process.
 
         Raises
         ------
@@ -267,17 +271,17 @@ class SealedDay:
     def stop(self) -> tuple[Driven, list[ProcessResult]]:
         """Stop all processes; return their outcomes, with sites merged, and their statistics."""
         results = self.deployment.stop(_OUTCOMES)
-        ends: dict[NodeId, list[Any]] = {node: [end] for node, end in self._ends.items()}
+        final_outcomes: dict[NodeId, list[Any]] = {node: [end] for node, end in self._ends.items()}
         sites = [self._ends.get(node) for node, role in self.roles.items() if role == "site"]
         planned = [outcome for outcome in sites if isinstance(outcome, SiteOutcome)]
         if len(planned) == len(sites):
-            ends[SITES] = [_merge_outcomes(planned)]
-        driven = Driven(
-            ends,
+            final_outcomes[SITES] = [_merge_outcomes(planned)]
+        execution = Driven(
+            final_outcomes,
             sum(result.frames_sent for result in results),
             sum(result.octets_sent for result in results),
         )
-        return driven, results
+        return execution, results
 
 
 def _merge_outcomes(ends: list[SiteOutcome]) -> SiteOutcome:
@@ -326,7 +330,7 @@ def _are_kernels_compiled() -> bool:
 
 @dataclass(frozen=True, kw_only=True)
 class ProcessSolver:
-    """A solver that plans sealed days in local processes; pass it to :func:`plan_day` as ``drive``.
+    """A solver that plans sealed days in local processes; :func:`plan_day` can use it.
 
     Attributes
     ----------
@@ -365,7 +369,10 @@ class ProcessSolver:
         randomness: Randomness | None = None,
         alone: Mapping[int, Floats] | None = None,
     ) -> Coordination:
-        """Plan a day as :func:`veilgrid.sealed.scheme.plan_sealed` does, and record it."""
+        """Plan a day as :func:`veilgrid.sealed.scheme.plan_sealed` does, and record it.
+
+        ``alone`` holds each site's stand-alone plan, which is its plan without coordination.
+        """
         randomness, public = randomness or SystemRandomness(), PublicDay.of(day, limits, SETTINGS)
         participants, journals, on_committed = self.participants, self.journals, self.on_committed
         if participants is None or self._planned_days:
@@ -376,28 +383,28 @@ class ProcessSolver:
                 None,
             )
         self._planned_days.append(day.name)
-        watch = _ProgressListener(
+        on_progress = _ProgressListener(
             public.register.unit, progress, on_committed, len(participants.keys.boxes)
         )
-        fitted = Start.fitted(start, day)
+        warm_start = Start.fitted(start, day)
         with deployed(
             day,
             public,
             participants,
-            start=fitted,
+            start=warm_start,
             journals=journals,
             tell=self.tell,
-            on_exit=lambda ending: self.tell(str(ending)),
+            on_exit=lambda process_exit: self.tell(str(process_exit)),
             alone=alone,
         ) as sealed:
             self.tell(f"{day.name}: {_describe_processes(sealed.deployment.processes)}")
             try:
-                while not sealed.wait(60.0, watch):
+                while not sealed.wait(60.0, on_progress):
                     pass
             except Interrupted:
-                return blank(day, RunStatus.ABORTED, watch.history)
-            driven, _ = sealed.stop()
-        coordination = coordination_of(day, driven, SITES, public.register.unit, limits)
+                return blank(day, RunStatus.ABORTED, on_progress.history)
+            execution, _ = sealed.stop()
+        coordination = coordination_of(day, execution, SITES, public.register.unit, limits)
         if coordination.status is not RunStatus.CONVERGED:
             return coordination
         final_states = [state.last_states for state in sealed.reports(FinalState)]
@@ -462,8 +469,10 @@ class SealedRun:
         The largest number of bytes that a party sent.
     peak_megabytes
         The largest resident size of any process.
-    rounds, trips
-        The number of MPC rounds, and of one-way messages on the critical path.
+    rounds
+        The number of MPC rounds.
+    trips
+        The number of one-way message delays on the critical path.
     processor_seconds
         The CPU time of the busiest party and of the site process, each including about 1.5 s of
         startup.
@@ -503,18 +512,18 @@ def run_sealed(
     with deployed(day, public, participants, wiring=wiring) as sealed:
         if not sealed.wait(timeout_s):
             raise RunAborted(f"the day did not finish within {timeout_s:.0f} s")
-        driven, results = sealed.stop()
-    coordination = coordination_of(day, driven, SITES, public.register.unit, limits)
+        execution, results = sealed.stop()
+    coordination = coordination_of(day, execution, SITES, public.register.unit, limits)
     parties = [result for result in results if result.node not in (SITES, AGENT_NODE)]
-    ended = next(outcome for outcome in driven.outcomes[parties[0].node])
-    invariant(isinstance(ended, DayEnded), "a day with a result was ended by its parties")
+    day_end = next(outcome for outcome in execution.outcomes[parties[0].node])
+    invariant(isinstance(day_end, DayEnded), "a day with a result was ended by its parties")
     return SealedRun(
         coordination=coordination,
         seconds=max(result.seconds for result in results),
         octets_a_party=max(result.octets_sent for result in parties),
         peak_megabytes=max(result.peak_memory_octets for result in results) / 1e6,
-        rounds=ended.round_count,
-        trips=ended.trip_count,
+        rounds=day_end.round_count,
+        trips=day_end.trip_count,
         processor_seconds=(
             max(result.processor_seconds for result in parties),
             max(result.processor_seconds for result in results if result.node == SITES),

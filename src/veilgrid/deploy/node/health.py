@@ -2,7 +2,8 @@
 
 ``GET /health`` responds with 200 while no peer is missing, and otherwise with 503 and the reasons.
 ``GET /metrics`` is for Prometheus. Neither reveals data that the process works on. ``GET /figures``
-returns a committee's latest signed results, one per line.
+returns the latest signed results of a committee (a long-running MPC service for statistics), one
+per line. The route, JSON keys and metrics call such a result a *figure*.
 """
 
 import http.client
@@ -48,13 +49,13 @@ class ProcessStatus:
     warnings
         Warnings about the inputs of the current day, such as estimated prices.
     left_out
-        Sites that follow their fallback in the current plan, each with the reason.
+        Sites that are excluded from the current plan and run uncontrolled, each with the reason.
     certificate_expires_s : seconds since 1970
         The time at which the certificate of this process expires.
     service_failures, service_warnings
-        The present problem of live control, sums, forecasts and billing, by service.
+        The present problem of real-time control, sums, forecasts and billing, by service.
     sums
-        The number of live and day-ahead sums that have ``finished`` or ``failed``.
+        The number of secure sums for real-time control that have ``finished`` or ``failed``.
     """
 
     node: str
@@ -131,8 +132,10 @@ class StatusRegistry:
         yield missing
         yield from _day_metrics(status)
         yield from _service_metrics(status)
-        ahead = "Seconds by which a peer's clock was ahead"
-        clocks = GaugeMetricFamily("veilgrid_peer_clock_ahead_seconds", ahead, labels=["peer"])
+        description = "Seconds by which a peer's clock was ahead"
+        clocks = GaugeMetricFamily(
+            "veilgrid_peer_clock_ahead_seconds", description, labels=["peer"]
+        )
         for peer, seconds in status.clocks_ahead_s.items():
             clocks.add_metric([peer], seconds)
         yield clocks
@@ -143,24 +146,24 @@ class StatusRegistry:
         yield GaugeMetricFamily(
             "veilgrid_last_plan_timestamp_seconds", "When the last plan was agreed", status.ended_s
         )
-        figures = CounterMetricFamily(
+        intervals = CounterMetricFamily(
             "veilgrid_intervals", "Intervals of a committee", labels=["result"]
         )
-        figures.add_metric(["figure"], status.figures)
-        figures.add_metric(["failed"], status.intervals_failed)
-        yield figures
+        intervals.add_metric(["figure"], status.figures)
+        intervals.add_metric(["failed"], status.intervals_failed)
+        yield intervals
         yield GaugeMetricFamily(
             "veilgrid_last_figure_timestamp_seconds", "Interval of the last result", status.figure_s
         )
         durations = GaugeMetricFamily(
             "veilgrid_round_seconds", "Phases of the last round", labels=["question", "part"]
         )
-        for question, parts in status.round_s.items():
-            for part, seconds in parts.items():
-                durations.add_metric([question, part], seconds)
+        for query, phases in status.round_s.items():
+            for phase, seconds in phases.items():
+                durations.add_metric([query, phase], seconds)
         yield durations
         links = CounterMetricFamily(
-            "veilgrid_links", "Counters of this day's links", labels=["what"]
+            "veilgrid_links", "Counters of this day's connections", labels=["what"]
         )
         for counter, count in asdict(self.metrics).items():
             links.add_metric([counter], count)
@@ -208,7 +211,7 @@ class PlainHandler(BaseHTTPRequestHandler):
     timeout = _TIMEOUT_S
 
     def answer(self, code: int, kind: str, body: bytes) -> None:
-        """Send a complete response with the media type ``kind``."""
+        """Send a complete response with the given media type."""
         self.send_response(code)
         self.send_header("Content-Type", kind)
         self.send_header("Content-Length", str(len(body)))

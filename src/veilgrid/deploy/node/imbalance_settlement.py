@@ -1,9 +1,9 @@
-"""Settle the differences between meter readings and the plan that was paid at shadow prices.
+"""Imbalance settlement: price the differences between meter readings and the day-ahead plan.
 
 After a day, the owner puts ``DAY/readings_kwh.csv`` into the site's own folder. Every deviation in
 an interval has the same price, midway between the tariff's buying and selling price. Opposite
 deviations therefore cancel, although no site learns another site's readings. Each MWh of deviation
-also costs ``deviation_price``. The substation is the other side of every payment.
+also costs ``deviation_price``. The substation is the counterparty of every payment.
 """
 
 import json
@@ -79,16 +79,20 @@ def settle_past_days(settings: Settings, out: Path) -> list[Path]:
         The readings are invalid; it lists all errors. The other days are still settled.
     """
     written, errors = [], list[Finding]()
-    for day, (plan_path, data) in plan_files(settings).items():
+    for day, (plan_path, data_folder) in plan_files(settings).items():
         day_folder = settings.own_folder / day
         files = [path for path in day_folder.glob("[!.~]*") if are_readings(path.name)]
         path = out / day / f"{settings.node}.settled.json"
-        if not files or not data.is_dir():
+        if not files or not data_folder.is_dir():
             continue
         newest = max(file.stat().st_mtime for file in (*files, plan_path))
         if path.exists() and path.stat().st_mtime >= newest:
             continue
-        scenario, plan, notes = open_scenario(data), json.loads(plan_path.read_bytes()), Notes()
+        scenario, plan, notes = (
+            open_scenario(data_folder),
+            json.loads(plan_path.read_bytes()),
+            Notes(),
+        )
         try:
             contents = {file.name: file.read_bytes() for file in files}
             metered = _read_meters(contents, scenario, plan, notes)
@@ -97,9 +101,9 @@ def settle_past_days(settings: Settings, out: Path) -> list[Path]:
             continue
         price = settings.deployment.deviation_price
         result = settled(scenario.day(), plan, metered, scenario.network.base_mva, price)
-        result["remarks"] = [str(remark) for remark in merge_repeated_findings(notes.remarks)]
-        for remark in result["remarks"]:
-            _log.warning("%s/%s", day, remark)
+        result["remarks"] = [str(warning) for warning in merge_repeated_findings(notes.remarks)]
+        for warning in result["remarks"]:
+            _log.warning("%s/%s", day, warning)
         path.parent.mkdir(parents=True, exist_ok=True)
         write_private(path, json.dumps({"day": day, **result}, indent=1).encode() + b"\n")
         written.append(path)
@@ -170,9 +174,10 @@ def settled(
         name = entry["site"]
         if name not in metered or "kept" not in entry:
             continue
+        # The key "kept" holds the site's solution vector and load.
         x, load = np.asarray(entry["kept"]["x"]), np.asarray(entry["kept"]["load_p"])
         planned = load - sites[name].inject_p @ x
-        # The substation's payment is the other side of all others, not the price of its demand.
+        # The substation's payment balances all others; it is not the cost of its demand.
         payment = None if name == substation else entry["payment"]
         penalty = deviation_price * base_mva * hours
         amount = deviation_payment(day, planned, metered[name] / base_mva, payment, penalty)

@@ -21,21 +21,24 @@ _STORED: Final = ("stored energy", "stored heat")
 def fix_elapsed_intervals(settings: Settings, day: Day, base_mva: float) -> Day:
     """Fix the elapsed intervals of this process's sites. A day-ahead run changes nothing.
 
-    A site without an earlier plan of the day is assumed to have followed its fallback so far.
+    A site without an earlier plan of the day is assumed to have run uncontrolled so far.
     """
-    turn = settings.turn
-    if turn is None or not turn.since or settings.me.role != "site":
+    planning_run = settings.turn
+    if planning_run is None or not planning_run.since or settings.me.role != "site":
         return day
-    earlier_plans = {site["site"]: site["kept"] for site in last_plan(settings, turn.day, turn)}
+    # The key "kept" of a stored plan holds the site's solution vector and load.
+    earlier_plans = {
+        site["site"]: site["kept"] for site in last_plan(settings, planning_run.day, planning_run)
+    }
     measured = read_measured_energy(settings.data_folder)
-    count = begun(day.horizon, turn.since)
+    elapsed_count = begun(day.horizon, planning_run.since)
 
     def earlier_plan(site: Site) -> Mapping[str, Any]:
         fallback = {"x": site.uncontrolled, "load_p": site.load_p, "load_q": site.load_q}
         return earlier_plans.get(str(site.name), fallback)  # type: ignore[no-any-return]
 
     sites = tuple(
-        fixed(site, earlier_plan(site), count, measured, base_mva)
+        fixed(site, earlier_plan(site), elapsed_count, measured, base_mva)
         if str(site.name) in settings.me.buses
         else site
         for site in day.sites
@@ -77,35 +80,43 @@ def fixed(
     x = np.asarray(earlier["x"])
     if x.shape != site.lower.shape or not count:
         return site
-    past = np.zeros(x.shape, dtype=bool)
+    is_elapsed = np.zeros(x.shape, dtype=bool)
     for span in site.spans:
-        past[span.start : span.start + count] = True
-    lower, upper = np.where(past, x, site.lower), np.where(past, x, site.upper)
-    past_activity = site.matrix @ np.where(past, x, 0.0)
-    is_past = np.asarray((abs(site.matrix) @ ~past) == 0.0)
-    row_lower = np.where(is_past, np.minimum(site.row_lower, past_activity), site.row_lower)
-    row_upper = np.where(is_past, np.maximum(site.row_upper, past_activity), site.row_upper)
-    energy = {span.device: span.start for span in site.spans if span.group == "energy"}
-    first = 0
+        is_elapsed[span.start : span.start + count] = True
+    lower, upper = np.where(is_elapsed, x, site.lower), np.where(is_elapsed, x, site.upper)
+    elapsed_activity = site.matrix @ np.where(is_elapsed, x, 0.0)
+    is_elapsed_row = np.asarray((abs(site.matrix) @ ~is_elapsed) == 0.0)
+    row_lower = np.where(
+        is_elapsed_row, np.minimum(site.row_lower, elapsed_activity), site.row_lower
+    )
+    row_upper = np.where(
+        is_elapsed_row, np.maximum(site.row_upper, elapsed_activity), site.row_upper
+    )
+    energy_columns = {span.device: span.start for span in site.spans if span.group == "energy"}
+    first_row = 0
     for device, row_kind, length in site.row_names:
         if row_kind in _STORED and device in measured and count < length:
             # The next interval starts from the measured energy instead of the planned one.
-            last = energy[device] + count - 1
-            correction = (x[last] - measured[device] / base_mva) * site.matrix[first + count, last]
-            row_lower[first + count] += correction
-            row_upper[first + count] += correction
-        first += length
+            last = energy_columns[device] + count - 1
+            correction = (x[last] - measured[device] / base_mva) * site.matrix[
+                first_row + count, last
+            ]
+            row_lower[first_row + count] += correction
+            row_upper[first_row + count] += correction
+        first_row += length
 
     def load(name: str) -> Floats:
         return np.concatenate([earlier[name][:count], getattr(site, name)[count:]])
 
     # A grid rule applies only to the remaining intervals.
-    is_ahead = np.arange(site.interval_count) >= count
+    is_remaining = np.arange(site.interval_count) >= count
     conditions = tuple(
-        rule._replace(bound=np.where(is_ahead, rule.bound, row_upper[rule.row :][: len(is_ahead)]))
+        rule._replace(
+            bound=np.where(is_remaining, rule.bound, row_upper[rule.row :][: len(is_remaining)])
+        )
         for rule in site.conditions
     )
-    uncontrolled = np.where(past, x, site.uncontrolled)
+    uncontrolled = np.where(is_elapsed, x, site.uncontrolled)
     return replace(
         site,
         lower=lower,

@@ -1,6 +1,7 @@
-"""Remember which of four parties sat out, so that the next day begins with the triple that worked.
+"""Remember which of four MPC parties was on standby, so that the next day uses the same three.
 
-The record is only a hint [sealed 4.12]. Without it a day may lose one attempt to a timeout.
+Three of the four parties compute at a time. The record is only a hint [sealed 4.12]: without it, a
+day may lose one attempt to a timeout.
 """
 
 from contextlib import suppress
@@ -11,14 +12,14 @@ from veilgrid.pki import write_private
 
 
 def read_spare(settings: Settings) -> str:
-    """Return the party that sat out on the last day that had a result, or an empty string."""
+    """Return the standby party of the last day that had a result, or an empty string."""
     with suppress(OSError, UnicodeDecodeError):
         return _path(settings).read_text("utf-8")
     return ""
 
 
 def write_spare(settings: Settings, spare: str) -> None:
-    """Record the party that sat out today."""
+    """Record today's standby party."""
     with suppress(OSError):  # A full disk is reported when the journal is written.
         write_private(_path(settings), spare.encode())
 

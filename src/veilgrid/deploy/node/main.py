@@ -1,4 +1,9 @@
-"""The main loop of ``veilgrid node``: plan one day, or one day after another [deploy 3]."""
+"""The main loop of ``veilgrid node``: plan one day, or one day after another [deploy 3].
+
+A *sealed* day is planned under MPC. The *daily inputs* are the prices, limit, members and public
+parameters that the operator publishes at each gate closure. A site that is excluded from a plan
+follows its *fallback*, which means that its devices run uncontrolled.
+"""
 
 import contextlib
 import gc
@@ -72,7 +77,7 @@ class DayRunner:
     Attributes
     ----------
     left_out
-        Site processes that the bulletin leaves out, each with the reason.
+        Site processes that the operator has excluded from this run, each with the reason.
     found
         The result, as ``--json`` prints it.
     """
@@ -96,7 +101,7 @@ class DayRunner:
         RunAborted
             The day has ended without a result.
         """
-        work = work_of(self.settings)
+        role = work_of(self.settings)
         ended = [False]
 
         async def main() -> int:
@@ -112,32 +117,32 @@ class DayRunner:
                 tell=lambda text, is_warning: (_log.warning if is_warning else _log.info)(
                     "%s", text
                 ),
-                on_outcome=lambda outcome: self._on_outcome(work, outcome),
+                on_outcome=lambda outcome: self._on_outcome(role, outcome),
                 board=self.board,
                 is_stopped=self.stop.is_set,
             )
-            ended[0], self.is_stopped = await serve(self.settings, work.part, serve_options)
+            ended[0], self.is_stopped = await serve(self.settings, role.part, serve_options)
             return 0
 
         code = run_guarded(until_fatal(main()))
         if code:
             return code
-        if work.part.is_stop(self._last):
+        if role.part.is_stop(self._last):
             raise RunAborted(self._last.reason, ", ".join(self._last.culprits) or None)
         if not ended[0]:
             _log.warning("stopped before the day had ended")
-        self._write(work, is_ended=ended[0])
+        self._write(role, is_ended=ended[0])
         return 0 if ended[0] and is_wanted(self._last) else 1
 
     def _on_outcome(self, work: Work, outcome: Any) -> None:
-        part = work.part
+        protocol = work.part
         if isinstance(outcome, StepEnded):
             residual = f"primal residual {outcome.primal:.1e}"
             _log.info("step %d (%s): %s", outcome.step, outcome.kind, residual)
-        elif part.is_stop(outcome):
+        elif protocol.is_stop(outcome):
             self._last = outcome
             _log.error("the day has ended without a result: %s", outcome.reason)
-        elif part.is_end(outcome):
+        elif protocol.is_end(outcome):
             self._last = outcome
             _log_end(outcome)
             self._report_exclusions(work, outcome)
@@ -158,6 +163,7 @@ class DayRunner:
     def _write(self, work: Work, *, is_ended: bool) -> None:
         """Write the plan as soon as it is agreed on, and again if the end has added to it."""
         sites = work.plan() if is_ended else []
+        # The key "kept" holds the solution vector, which only re-planning and control need.
         plans = [{key: value for key, value in site.items() if key != "kept"} for site in sites]
         self.found = _result_json(self.settings, work.part.day, self._last, plans)
         self.found |= _notices(self.board)
@@ -208,7 +214,7 @@ class DailyRunner:
         self.found: dict[str, Any] = {}
 
     def run(self) -> int:
-        """Return the exit code: 0 after a stop, or if all rehearsed days were planned."""
+        """Return the exit code: 0 after a stop signal, or if all rehearsal days were planned."""
         for number in (signal.SIGTERM, signal.SIGINT):
             signal.signal(number, lambda *_: self._stopped.set())
         settings = self._read()
@@ -220,40 +226,42 @@ class DailyRunner:
             return self._run_turns()
 
     def _run_turns(self) -> int:
-        turn, worst = present(self._read().deployment, time.time()), 0
+        planning_run, worst_code = present(self._read().deployment, time.time()), 0
         for planned in itertools.count(1):
             run = self._read().deployment.run
-            code = self._plan(turn)
+            code = self._plan(planning_run)
             gc.unfreeze()  # Each run freezes its objects, whose cycles would otherwise pile up.
             gc.collect()
-            worst = max(worst, code)
+            worst_code = max(worst_code, code)
             if code == EXIT_BUG or planned == self._rehearsals:
-                return worst
-            later = following(self._read().deployment, turn)
-            if self._rehearsals or not self._await_next_turn(later, run if code else None):
-                turn = later
+                return worst_code
+            upcoming = following(self._read().deployment, planning_run)
+            if self._rehearsals or not self._await_next_turn(upcoming, run if code else None):
+                planning_run = upcoming
             if self._stopped.is_set():
                 break
-        return worst if self._rehearsals else 0
+        return worst_code if self._rehearsals else 0
 
     def _folder(self, settings: Settings) -> Path:
         return self._options.out or settings.deployment_path.parent / "plans"
 
     def _await_next_turn(self, later: Turn, failed_run: int | None) -> bool:
-        """Wait for the next gate closure; return True if ``run`` is raised to repeat a day."""
+        """Wait for the next gate closure; return True if ``run`` is incremented for a retry."""
         _log.info("%s is planned at its gate closure, in %s", later.name, _time_until(later))
-        while (left := later.begins_s - time.time()) > 0 and not self._stopped.is_set():
+        while (remaining_s := later.begins_s - time.time()) > 0 and not self._stopped.is_set():
             if failed_run is not None and self._read().deployment.run > failed_run:
                 return True
-            self._stopped.wait(min(left, _RETRY_S))  # A corrected clock takes effect at once.
+            self._stopped.wait(
+                min(remaining_s, _RETRY_S)
+            )  # A corrected clock takes effect at once.
         return False
 
     def _plan(self, turn: Turn) -> int:
         """Repeat one planning run until it has ended or the next one is due."""
         end_s = following(self._read().deployment, turn).begins_s
-        give_up_s = end_s
+        deadline_s = end_s
         if self._rehearsals:
-            end_s, give_up_s = math.inf, time.time() + 2 * self._options.wait_s
+            end_s, deadline_s = math.inf, time.time() + 2 * self._options.wait_s
         while True:
             try:
                 code, is_final = self._attempt(turn, end_s)
@@ -267,7 +275,7 @@ class DailyRunner:
                 code, is_final = error.exit_code, False
             if is_final or self._stopped.is_set():
                 return code
-            if time.time() + _RETRY_S >= give_up_s:
+            if time.time() + _RETRY_S >= deadline_s:
                 _log.error("%s was not planned", turn.name)
                 self._board.ended(is_planned=False)
                 return code
@@ -275,36 +283,38 @@ class DailyRunner:
 
     def _attempt(self, turn: Turn, end_s: float) -> tuple[int, bool]:
         """Attempt a planning run; return the exit code, and whether that result is final."""
-        settings, left_out = self._read(), dict[str, str]()
-        out, inputs, new_keys = self._folder(settings) / turn.slug, None, list[str]()
+        settings, excluded_nodes = self._read(), dict[str, str]()
+        out, inputs, key_warnings = self._folder(settings) / turn.slug, None, list[str]()
         self._board.update(day=turn.name, state="waiting", left_out={}, warnings=())
         if settings.deployment.bulletin_port:
             pause = self._pause_until(end_s)
             if settings.me.role == "operator":
-                bulletin = self._service.open(turn, pause, retries=not self._rehearsals)
+                daily_inputs = self._service.open(turn, pause, retries=not self._rehearsals)
             else:
-                bulletin = fetch_bulletin(settings, turn, pause)
-            inputs, left_out = bulletin.inputs, dict(bulletin.left_out)
-            notices, new_keys = membership_changes(settings, turn, inputs)
+                daily_inputs = fetch_bulletin(settings, turn, pause)
+            inputs, excluded_nodes = daily_inputs.inputs, dict(daily_inputs.left_out)
+            notices, key_warnings = membership_changes(settings, turn, inputs)
             for notice in notices:
                 _log.warning("%s: %s", turn.name, notice)
             if all(
                 entry.node != settings.node
                 for entry in announced_deployment(settings, inputs).process
             ):
-                left_out[settings.me.node] = "it was not a member at gate closure"
+                excluded_nodes[settings.me.node] = "it was not a member at gate closure"
             else:
-                settings = settings_for_run(settings, turn, bulletin)
+                settings = settings_for_run(settings, turn, daily_inputs)
         warnings = tuple(tariff_warnings(settings, turn)) if inputs is None else inputs.warnings
-        warnings = (*warnings, *new_keys)
-        self._board.update(warnings=warnings, left_out=_by_site(settings, left_out), missing={})
+        warnings = (*warnings, *key_warnings)
+        self._board.update(
+            warnings=warnings, left_out=_by_site(settings, excluded_nodes), missing={}
+        )
         for warning in warnings:
             _log.warning("%s: %s", turn.name, warning)
-        for node, reason in left_out.items():
+        for node, reason in excluded_nodes.items():
             _log.warning("%s: %s is left out and follows its fallback: %s", turn.name, node, reason)
-        if settings.me.node in left_out:
+        if settings.me.node in excluded_nodes:
             self._board.ended(is_planned=False)
-            self._write_absence(turn, left_out[settings.me.node])
+            self._write_absence(turn, excluded_nodes[settings.me.node])
             return 1, True
         settings = at_gate_closure(settings, turn, inputs)
         options = Options(
@@ -314,7 +324,12 @@ class DailyRunner:
             out=out,
         )
         day = DayRunner(
-            settings, options, self._board, until_s=end_s, left_out=left_out, stop=self._stopped
+            settings,
+            options,
+            self._board,
+            until_s=end_s,
+            left_out=excluded_nodes,
+            stop=self._stopped,
         )
         code = day.run()
         self.found = day.found
@@ -323,7 +338,7 @@ class DailyRunner:
         return code, code not in (SetupError.exit_code, TransportError.exit_code)
 
     def _pause_until(self, end_s: float) -> Pause:
-        """Return a function that waits for the bulletin until a deadline, and reports the cause."""
+        """Return a function that waits for the daily inputs until a deadline, and logs why."""
         if self._rehearsals:
             end_s = time.time() + self._options.wait_s
         logged: set[str] = set()
@@ -331,19 +346,19 @@ class DailyRunner:
         def pause(seconds: float, waiting_for: dict[str, str]) -> None:
             missing = {name: f"{name}: {reason}" for name, reason in waiting_for.items()}
             self._board.update(missing=missing)
-            if fresh := [reason for reason in missing.values() if reason not in logged]:
-                logged.update(fresh)
-                _log.warning("waiting for the day's inputs: %s", "; ".join(fresh))
+            if new_reasons := [reason for reason in missing.values() if reason not in logged]:
+                logged.update(new_reasons)
+                _log.warning("waiting for the day's inputs: %s", "; ".join(new_reasons))
             if self._stopped.wait(seconds) or time.time() >= end_s:
-                raise Unreachable(f"there is no bulletin yet. {'; '.join(missing.values())}")
+                raise Unreachable(f"there are no daily inputs yet. {'; '.join(missing.values())}")
 
         return pause
 
     def _write_absence(self, turn: Turn, reason: str) -> None:
         """Write a result file that gives the reason why this process has no plan."""
         settings = self._read()
-        head = {"node": settings.me.node, "role": settings.me.role, "day": turn.name}
-        self.found = {**head, "status": "left_out", "reason": reason, "sites": []} | _notices(
+        identity = {"node": settings.me.node, "role": settings.me.role, "day": turn.name}
+        self.found = {**identity, "status": "left_out", "reason": reason, "sites": []} | _notices(
             self._board
         )
         path = self._folder(settings) / turn.slug / f"{settings.node}.json"
@@ -385,7 +400,7 @@ def _is_sound(outcome: Any) -> bool:
 
 
 def _status(outcome: Any) -> str:
-    """Return the public status of a sealed day, or ``closed`` if the outcome has none."""
+    """Return the public status of a sealed day, or ``closed`` (ended) if it has none."""
     if outcome is None:
         return "stopped"
     return str(getattr(outcome, "public", {}).get("status", "closed"))
@@ -394,15 +409,15 @@ def _status(outcome: Any) -> str:
 def _result_json(
     settings: Settings, day: str, outcome: Any, plan: list[dict[str, Any]]
 ) -> dict[str, Any]:
-    head = {"node": settings.me.node, "role": settings.me.role, "day": day}
+    identity = {"node": settings.me.node, "role": settings.me.role, "day": day}
     if isinstance(outcome, DayResult):
-        return {**head, **outcome.as_json()}
+        return {**identity, **outcome.as_json()}
     public = getattr(outcome, "public", {})
     details = {"unrecorded": public["unrecorded"]} if "unrecorded" in public else {}
     if electrical := (public.get("certificate") or {}).get("electrical"):
         extremes = {key: electrical.get(key) for key in ("vm_min_pu", "vm_max_pu", "loading_max")}
         details["ac_check"] = {"passed": is_sound(electrical), **extremes}
-    return {**head, "status": _status(outcome), "sites": plan, **details}
+    return {**identity, "status": _status(outcome), "sites": plan, **details}
 
 
 def _log_end(outcome: Any) -> None:

@@ -1,4 +1,8 @@
-"""The work of each role of a masked day in a deployment folder [deploy 3]."""
+"""Build each role of the ``masked`` scheme from the files of a deployment [deploy 3].
+
+In this scheme, sites send randomly transformed ADMM subproblems to untrusted workers, and the
+validators of a ledger verify the solutions.
+"""
 
 from collections.abc import Sequence
 from typing import Any, Final
@@ -30,7 +34,7 @@ ROLES: Final = frozenset({"operator", "site", "validator", "worker"})
 
 
 def masked_work(settings: Settings, day: Day, base_mva: float) -> Work:
-    """Return the work of this process on a masked day."""
+    """Return the protocol and the result readers of this process for one day."""
     day = fix_rule_decisions(day)
     buses, limits = [str(site.name) for site in day.sites], Limits.of(day.network)
     check_membership(settings, buses, ROLES, is_flexible=bool(day.flexible))
@@ -47,7 +51,7 @@ def masked_work(settings: Settings, day: Day, base_mva: float) -> Work:
         machines.append(machine)
         return machine
 
-    part = Part(
+    protocol = Part(
         day=agreement.day,
         messages=messages.MESSAGES,
         records=messages.RECORDS,
@@ -58,8 +62,8 @@ def masked_work(settings: Settings, day: Day, base_mva: float) -> Work:
         is_end=lambda outcome: isinstance(outcome, DayResult | Closed),
     )
     if settings.me.role != "site":
-        return Work(with_ordering_engine(part, settings, agreement))
-    return Work(part, plan=lambda: _site_plans(machines[-1], base_mva))
+        return Work(with_ordering_engine(protocol, settings, agreement))
+    return Work(protocol, plan=lambda: _site_plans(machines[-1], base_mva))
 
 
 def _site_plans(machine: Any, base_mva: float) -> list[dict[str, Any]]:

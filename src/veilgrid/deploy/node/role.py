@@ -1,4 +1,7 @@
-"""Membership checks, day names and site plans, which all schemes share [deploy 3]."""
+"""Membership checks, day names and site plans, which all coordination schemes share [deploy 3].
+
+A *sealed* day is one that is planned under MPC.
+"""
 
 import hashlib
 from collections.abc import Callable, Iterator, Sequence
@@ -21,7 +24,7 @@ SEALED_ROLES: Final = frozenset({"operator", "party", "site", "validator"})
 
 @dataclass(slots=True)
 class Work:
-    """A process's part in a day, and the results that its owner may read afterwards.
+    """The protocol that a process runs on one day, and the results that its owner may read.
 
     Attributes
     ----------
@@ -77,10 +80,10 @@ def _findings(settings: Settings, names: Sequence[str]) -> Iterator[Finding]:
     for bus in [name for name in names if name not in owned]:
         problem = f"no process runs the edge device of bus {bus}"
         yield Finding(f"{where}, key buses", problem, "add it with `veilgrid key new --role site`")
-    present = {str(entry.role) for entry in deployment.process}
+    present_roles = {str(entry.role) for entry in deployment.process}
     scheme = schemes.SCHEMES.get(deployment.scheme)
     for role in scheme.required_roles if scheme else ():
-        if role not in present:
+        if role not in present_roles:
             problem = f"no process of role {role}, which a {deployment.scheme} day needs"
             yield Finding(where, problem, "run `veilgrid init` again")
 
@@ -121,7 +124,7 @@ def ledger_agreement(
 
 
 def with_ordering_engine(part: Part, settings: Settings, agreement: LedgerAgreement) -> Part:
-    """Add CometBFT to a validator's part if the deployment's ledger runs on it.
+    """Add CometBFT to a validator's protocol if the deployment's ledger runs on it.
 
     Raises
     ------
@@ -164,7 +167,8 @@ def planned(
 ) -> dict[str, Any]:
     """Return one site's plan as a JSON object; ``x`` (variable,) is None if it is not known.
 
-    The key ``kept`` is internal: the process needs it to plan the rest of the day again.
+    The key ``kept`` is internal. It holds the solution vector and the load, which the process needs
+    to plan the rest of the day again.
     """
     plan: dict[str, Any] = {
         "site": str(site.name),

@@ -1,4 +1,4 @@
-"""Selection of a process's work for one day, by the scheme of its deployment."""
+"""Build a process's role for one day, according to the coordination scheme of its deployment."""
 
 from veilgrid.deploy.node.intraday_replan import fix_elapsed_intervals
 from veilgrid.deploy.node.masked_roles import masked_work
@@ -10,7 +10,7 @@ from veilgrid.scenario.folders import open_scenario
 
 
 def work_of(settings: Settings) -> Work:
-    """Read the inputs that the process may see, and return its work for the day.
+    """Read the inputs that the process may see, and return its role for the day.
 
     Raises
     ------

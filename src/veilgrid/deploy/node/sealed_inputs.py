@@ -1,7 +1,7 @@
-"""The inputs that a process of a sealed day reads before it starts [deploy 4].
+"""The inputs that a process reads before a day is planned under MPC (``sealed``) [deploy 4].
 
-If the deployment has a register (the file of public parameters), every process reads it, and a site
-process also reads the scenario of its own buses. Without a register, every process reads the whole
+If the deployment has a file of public parameters, every process reads it, and a site
+process also reads the scenario of its own buses. Without that file, every process reads the whole
 scenario and keeps only the part that its role needs.
 """
 
@@ -29,8 +29,10 @@ class SealedInputs:
 
     Attributes
     ----------
-    sites, alone, costs_alone
-        The process's sites with their stand-alone plans and costs, by bus; empty for other roles.
+    sites
+        The process's sites by bus; empty for other roles.
+    alone, costs_alone
+        The plan and the cost of each of these sites without coordination.
     hours
         The length of an interval; only a site process knows it.
     """
@@ -63,18 +65,21 @@ def read_sealed_inputs(settings: Settings) -> SealedInputs:
     Raises
     ------
     InputError
-        The scenario is invalid or does not match the register.
+        The scenario is invalid or does not match the public parameters.
     SetupError
-        The register cannot be read or differs from the one that ``deployment.toml`` names.
+        The file of public parameters cannot be read, or is not the one that ``deployment.toml``
+        names.
     """
     if not settings.deployment.register:
         scenario = open_scenario(settings.scenario)
         day = fix_elapsed_intervals(settings, scenario.day(), scenario.network.base_mva)
         return _select_inputs(settings, Registered.of(scenario), day)
     path = str(settings.register_path)
-    registered = _at_clock_times(settings, Registered.read(settings.read_public_parameters(), path))
+    parameter_file = _at_clock_times(
+        settings, Registered.read(settings.read_public_parameters(), path)
+    )
     if settings.me.role != "site":
-        return SealedInputs(registered, {}, {}, {})
+        return SealedInputs(parameter_file, {}, {}, {})
     if not settings.file.data:
         problem = (
             "is missing; it names the folder with the devices and loads of the process's sites"
@@ -84,23 +89,25 @@ def read_sealed_inputs(settings: Settings) -> SealedInputs:
     scenario = open_member_data(folder)
     day = scenario.day()
     findings = [
-        Finding(str(folder), problem, "only your numbers may differ from the shared register")
-        for problem in unfit(scenario, day, settings.me.buses, registered)
+        Finding(str(folder), problem, "only your numbers may differ from the public parameters")
+        for problem in unfit(scenario, day, settings.me.buses, parameter_file)
     ]
     if findings:
         raise InputError(findings)
     return _select_inputs(
-        settings, registered, fix_elapsed_intervals(settings, day, registered.base_mva)
+        settings, parameter_file, fix_elapsed_intervals(settings, day, parameter_file.base_mva)
     )
 
 
 def _at_clock_times(settings: Settings, registered: Registered) -> Registered:
-    """Keep the tariff of a fixed register at its wall-clock times on the day of a clock change.
+    """Keep a fixed tariff at its wall-clock times on the day of a clock change.
 
-    The register holds no start time, so it is taken for one day from midnight.
+    The public parameters hold no start time, so they are assumed to cover one day from midnight.
     """
-    register, turn = registered.public.register, settings.turn
-    if turn is None or not (horizons := register_horizons(settings, turn, register.interval_count)):
+    register, planning_run = registered.public.register, settings.turn
+    if planning_run is None or not (
+        horizons := register_horizons(settings, planning_run, register.interval_count)
+    ):
         return registered
     index = source_intervals(*horizons)
     register = replace(register, buy=register.buy[index], sell=register.sell[index])

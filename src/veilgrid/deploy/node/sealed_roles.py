@@ -1,4 +1,4 @@
-"""The work of each role of a sealed day in a deployment folder [deploy 3].
+"""Build each role of the ``sealed`` scheme, which plans under MPC, from a deployment [deploy 3].
 
 Parties, sites and the settlement agent come from the factories that a local run uses. This module
 supplies their arguments from the folder's files, and adds the ledger and attestation if configured.
@@ -77,7 +77,7 @@ def _sealed_agreement(settings: Settings, inputs: SealedInputs) -> Agreement:
     """Return the membership of a sealed day, which is the same in every process's files."""
     keys = {entry.node: bytes.fromhex(entry.verify_key) for entry in settings.deployment.process}
     groups, parties = groups_of(settings), names_of(settings, "party")
-    homes = {bus: groups[name] for bus, name in enumerate(inputs.buses)}
+    node_of_bus = {bus: groups[name] for bus, name in enumerate(inputs.buses)}
     degree = settings.deployment.degree
     agent = next(iter(names_of(settings, "operator")), None)
     return Agreement(
@@ -85,15 +85,15 @@ def _sealed_agreement(settings: Settings, inputs: SealedInputs) -> Agreement:
         tuple(NodeId(name) for name in parties),
         (len(parties) - 1) // 2 if degree is None else degree,
         tuple(box_of(keys[name]) for name in parties),
-        {bus: keys[home] for bus, home in homes.items()},
-        {bus: NodeId(home) for bus, home in homes.items()},
+        {bus: keys[node] for bus, node in node_of_bus.items()},
+        {bus: NodeId(node) for bus, node in node_of_bus.items()},
         agent=None if agent is None else NodeId(agent),
         agent_key=b"" if agent is None else keys[agent],
     )
 
 
 def sealed_work(settings: Settings) -> Work:
-    """Return the work of this process on a sealed day."""
+    """Return the protocol and the result readers of this process for one day."""
     inputs = read_sealed_inputs(settings)
     check_membership(settings, inputs.buses, SEALED_ROLES, is_flexible=bool(inputs.public.flexible))
     agreement, ledger = _sealed_agreement(settings, inputs), _optional_ledger(settings, inputs)
@@ -102,7 +102,7 @@ def sealed_work(settings: Settings) -> Work:
     if settings.me.role == "validator":
         return _validator_work(settings, inputs, agreement)
     is_site = settings.me.role == "site"
-    ended: list[SiteOutcome] = []
+    site_outcomes: list[SiteOutcome] = []
 
     def build(records: Sequence[Any]) -> Machine:
         machine = build_unattested(records)
@@ -124,14 +124,14 @@ def sealed_work(settings: Settings) -> Work:
 
     def is_end(outcome: Any) -> bool:
         if isinstance(outcome, SiteOutcome):
-            ended.append(outcome)
+            site_outcomes.append(outcome)
         if isinstance(outcome, DayEnded) and outcome.spare:
             write_spare(settings, outcome.spare)
         if is_site and ledger is not None:
             return isinstance(outcome, Recorded)
         return isinstance(outcome, SiteOutcome | DayEnded)
 
-    part = Part(
+    protocol = Part(
         day=day_of(settings, inputs.day),
         messages=WIRE,
         records=_record_types(is_site=is_site, is_recorded=ledger is not None),
@@ -145,7 +145,9 @@ def sealed_work(settings: Settings) -> Work:
     )
 
     return Work(
-        part, plan=(lambda: _site_plans(inputs, ended[-1])) if is_site else list, buses=inputs.buses
+        protocol,
+        plan=(lambda: _site_plans(inputs, site_outcomes[-1])) if is_site else list,
+        buses=inputs.buses,
     )
 
 
@@ -155,8 +157,8 @@ def _site_plans(inputs: SealedInputs, outcome: SiteOutcome) -> list[dict[str, An
     for bus, site in inputs.sites.items():
         is_planned = bus in outcome.setpoints
         x = decode_doubles(outcome.setpoints[bus]) if is_planned else site.uncontrolled
-        payment, alone = outcome.payments.get(bus), inputs.costs_alone[bus]
-        plans.append(planned(site, x, base_mva, payment=payment, cost_alone=alone))
+        payment, standalone_cost = outcome.payments.get(bus), inputs.costs_alone[bus]
+        plans.append(planned(site, x, base_mva, payment=payment, cost_alone=standalone_cost))
         is_excluded = str(bus) in outcome.public["excluded"]
         plans[-1]["fallback"] = is_excluded or outcome.public["status"] == "iteration_limit"
         if is_planned:
@@ -184,7 +186,7 @@ def _optional_ledger(settings: Settings, inputs: SealedInputs) -> LedgerAgreemen
 
 
 def _with_ledger_evidence(settings: Settings, machine: Machine, ledger: LedgerAgreement) -> Machine:
-    """Wrap a machine so that it presents evidence; a validator also verifies that of others."""
+    """Wrap a state machine so that it presents evidence; a validator also verifies evidence."""
     return attested(machine, settings.node, ledger, provider_of(settings), settings.policy_path)
 
 
@@ -249,7 +251,7 @@ def _build_sites(
 def _operator_work(
     settings: Settings, inputs: SealedInputs, agreement: Agreement, ledger: LedgerAgreement | None
 ) -> Work:
-    """Return the work of the operator, which receives all payments and proposes the record."""
+    """Return the role of the operator, which receives all payments and proposes the record."""
     signer, me = settings.signer(), settings.node
     machines: list[PayingOperator | SettlementAgent] = []
     arguments = assembly.AgentArguments(
@@ -275,11 +277,13 @@ def _operator_work(
         if isinstance(machine, PayingOperator):
             return machine.accounts(substation)
         payments = balanced(machine.collected.payments if machine.collected else {}, substation)
-        return [{"site": inputs.buses[bus], "payment": paid} for bus, paid in payments.items()]
+        return [
+            {"site": inputs.buses[bus], "payment": payment} for bus, payment in payments.items()
+        ]
 
     final_type = Collected if ledger is None else Recorded
     quorum = ("party", parties_needed(settings.deployment))
-    part = Part(
+    protocol = Part(
         day=day_of(settings, inputs.day),
         messages=WIRE,
         records=AgentRecord if ledger is None else LEDGER_JOURNAL,
@@ -291,19 +295,19 @@ def _operator_work(
         is_stop=_is_stop,
         is_over=lambda records: any(isinstance(record, final_type) for record in records),
     )
-    return Work(part, plan=plan, buses=inputs.buses)
+    return Work(protocol, plan=plan, buses=inputs.buses)
 
 
 def _validator_work(settings: Settings, inputs: SealedInputs, agreement: Agreement) -> Work:
-    """Return the work of a validator of a sealed day's ledger."""
+    """Return the role of a validator of a sealed day's ledger."""
     ledger = ledger_agreement(settings, inputs.day, inputs.buses, inputs.public.flexible)
     signer, me, exports = settings.signer(), settings.node, list[bytes]()
 
     def build(records: Sequence[Any]) -> Machine:
         reports = Words(ledger.day, agreement.parties, agreement.degree, records)
         replica_records = [record for record in records if not isinstance(record, KEPT)]
-        inner = DayReplica(me, ledger, signer, replica_records, tells_all=False)
-        machine = SealedValidator(inner, ledger, reports, records)
+        replica = DayReplica(me, ledger, signer, replica_records, tells_all=False)
+        machine = SealedValidator(replica, ledger, reports, records)
         return _with_ledger_evidence(settings, machine, ledger) if ledger.is_attested else machine
 
     def is_end(outcome: Any) -> bool:
@@ -311,7 +315,7 @@ def _validator_work(settings: Settings, inputs: SealedInputs, agreement: Agreeme
             exports[:] = [outcome.export]
         return isinstance(outcome, Recorded)
 
-    part = Part(
+    protocol = Part(
         day=ledger.day,
         messages=WIRE,
         records=LEDGER_JOURNAL,
@@ -322,7 +326,7 @@ def _validator_work(settings: Settings, inputs: SealedInputs, agreement: Agreeme
         is_end=is_end,
         is_stop=_is_stop,
     )
-    part = with_ordering_engine(part, settings, ledger)
+    protocol = with_ordering_engine(protocol, settings, ledger)
     return Work(
-        part, files=lambda: {"ledger.json": exports[-1]} if exports else {}, buses=inputs.buses
+        protocol, files=lambda: {"ledger.json": exports[-1]} if exports else {}, buses=inputs.buses
     )

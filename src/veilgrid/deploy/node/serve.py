@@ -63,8 +63,10 @@ class Part:
         every hour. None for a day that ends, whose journal needs no compaction.
     beside
         A background task that may post events to the machine. Its exceptions end the process.
-    what, state
-        The name of the activity in the log, and the state that ``/health`` shows during it.
+    what
+        The name of the activity in the log.
+    state
+        The state that ``/health`` shows during the activity.
     """
 
     day: str
@@ -136,12 +138,12 @@ class _Progress:
 
 def journal_path(settings: Settings, day: str) -> Path:
     """Return the file of a day's journal."""
-    slug = re.sub(r"[^A-Za-z0-9._-]+", "_", day)[:80]
-    return settings.journal_path.parent / f"{slug}.journal"
+    file_stem = re.sub(r"[^A-Za-z0-9._-]+", "_", day)[:80]
+    return settings.journal_path.parent / f"{file_stem}.journal"
 
 
 async def serve(settings: Settings, part: Part, options: ServeOptions) -> tuple[bool, bool]:
-    """Run one process until it is stopped or has finished its part.
+    """Run one process until it is stopped or has finished its protocol.
 
     Returns
     -------
@@ -160,15 +162,15 @@ async def serve(settings: Settings, part: Part, options: ServeOptions) -> tuple[
     progress, machines = _Progress(), list[Machine]()
 
     def on_outcome(outcome: Any) -> None:
-        is_end, is_stop = part.is_end(outcome), part.is_stop(outcome)
-        if progress.is_ended and (is_end or is_stop):
+        is_result, is_abort = part.is_end(outcome), part.is_stop(outcome)
+        if progress.is_ended and (is_result or is_abort):
             return  # The end has already been reported from the journal.
         options.on_outcome(outcome)
-        if is_end or is_stop:
+        if is_result or is_abort:
             progress.is_ended = True
-            stays = options.stays and not is_stop
-            progress.leave_s = options.until_s if stays else time.time() + options.linger_s
-            options.board.ended(is_planned=is_end)
+            keeps_serving = options.stays and not is_abort
+            progress.leave_s = options.until_s if keeps_serving else time.time() + options.linger_s
+            options.board.ended(is_planned=is_result)
             progress.leaving.set()
 
     journal, records = _open_journal(settings, part)
@@ -185,21 +187,21 @@ async def serve(settings: Settings, part: Part, options: ServeOptions) -> tuple[
     )
     options.board.metrics = node_process.metrics
     options.board.update(day=part.day, state="waiting")
-    is_over = part.is_over(records)
+    has_ended = part.is_over(records)
     loop = asyncio.get_running_loop()
-    watch = loop.create_task(PeerWatch(settings, options, node_process, progress).run())
+    monitor = loop.create_task(PeerWatch(settings, options, node_process, progress).run())
     try:
         with _stop_on_signals(progress.stopped):
             if options.is_stopped():
                 return False, True
-            connecting = _connect(settings, part, options, node_process, is_over=is_over)
+            connecting = _connect(settings, part, options, node_process, is_over=has_ended)
             if not await _unless_stopped(progress.stopped, connecting):
                 return False, True
             # Kernels may compile for a minute: a thread lets heartbeats continue meanwhile.
             machines.append(await loop.run_in_executor(None, part.build, records))
             progress.machine = machines[0]
             node_process.build()
-            if is_over:
+            if has_ended:
                 on_outcome(next(filter(part.is_end, records)))
             freeze_garbage_collector()
             verb = "resumes" if node_process.record_count else "begins"
@@ -208,20 +210,20 @@ async def serve(settings: Settings, part: Part, options: ServeOptions) -> tuple[
                 options.board.update(state=part.state)
             end = loop.create_task(_stop_when_due(node_process, progress))
             run = loop.create_task(node_process.run(()))
-            beside = [loop.create_task(part.beside(node_process))] if part.beside else []
-            beside += (
+            background_tasks = [loop.create_task(part.beside(node_process))] if part.beside else []
+            background_tasks += (
                 [loop.create_task(_compact_periodically(node_process, part.kept))]
                 if part.kept
                 else []
             )
             try:
-                await _run_with(run, watch, *beside)
+                await _run_with(run, monitor, *background_tasks)
             finally:
                 end.cancel()
                 await asyncio.gather(end, return_exceptions=True)
     finally:
-        watch.cancel()
-        await asyncio.gather(watch, return_exceptions=True)
+        monitor.cancel()
+        await asyncio.gather(monitor, return_exceptions=True)
         await node_process.close()
     return progress.is_ended, progress.stopped.is_set()
 
@@ -248,7 +250,7 @@ async def _compact_periodically(
 
 
 def _run_of(settings: Settings, day: str) -> Run:
-    """Return the identity of the run that peers compare, with a name short enough for a hello."""
+    """Return the identity of the run that peers compare, with a name that fits the handshake."""
     name = day.encode()[:_DAY_LENGTH_MAX].decode(errors="ignore")
     return Run(name, hashlib.sha256(day.encode() + settings.shared_digest()).digest()[:16])
 
@@ -256,22 +258,22 @@ def _run_of(settings: Settings, day: str) -> Run:
 @contextlib.contextmanager
 def _stop_on_signals(stopped: asyncio.Event) -> Iterator[None]:
     """Let SIGTERM and Ctrl-C shut the process down cleanly, also while it waits for peers."""
-    loop, former = asyncio.get_running_loop(), {}
+    loop, previous_handlers = asyncio.get_running_loop(), {}
     with contextlib.suppress(RuntimeError, ValueError):  # Only the main thread receives signals.
         for number in (signal.SIGTERM, signal.SIGINT):
             before = signal.getsignal(number)
             loop.add_signal_handler(number, stopped.set)
-            former[number] = before
+            previous_handlers[number] = before
     try:
         yield
     finally:
-        for number, before in former.items():
+        for number, before in previous_handlers.items():
             loop.remove_signal_handler(number)
             signal.signal(number, before)
 
 
 async def _unless_stopped(stopped: asyncio.Event, work: Coroutine[Any, Any, None]) -> bool:
-    """Wait for ``work``; return False if the process was stopped first."""
+    """Await a coroutine; return False if the process was stopped first."""
     loop = asyncio.get_running_loop()
     task, stop = loop.create_task(work), loop.create_task(stopped.wait())
     try:
@@ -302,10 +304,10 @@ async def _run_with(run: "asyncio.Task[None]", *others: "asyncio.Task[None]") ->
 async def _stop_when_due(node_process: NodeProcess, progress: _Progress) -> None:
     """Stop the machine on a signal, or when its time of serving after the day is over."""
     if await _unless_stopped(progress.stopped, _wait_for(progress.leaving)):
-        # The clock is read again and again, because it may be set or the host suspended.
-        while (left_s := progress.leave_s - time.time()) > 0 and not progress.stopped.is_set():
+        # The clock is polled, because it may be set or the host suspended.
+        while (remaining_s := progress.leave_s - time.time()) > 0 and not progress.stopped.is_set():
             with contextlib.suppress(TimeoutError):
-                await asyncio.wait_for(progress.stopped.wait(), min(left_s, 1.0))
+                await asyncio.wait_for(progress.stopped.wait(), min(remaining_s, 1.0))
     await node_process.stop()
 
 
@@ -354,7 +356,7 @@ async def _connect(
     if not has_quorum() or required & set(missing):
         reasons = "; ".join(_missing_reasons(settings, node_process).values())
         raise Unreachable(f"no connection to {', '.join(missing)}: {reasons}")
-    options.tell(f"going on without {', '.join(missing)}", True)
+    options.tell(f"continuing without {', '.join(missing)}", True)
 
 
 async def _check_same_day(part: Part, node_process: NodeProcess) -> None:
@@ -429,20 +431,20 @@ class PeerWatch:
             self._check()
 
     def _check(self) -> None:
-        board, tell = self._options.board, self._options.tell
+        status_registry, log = self._options.board, self._options.tell
         clocks = {str(node): ahead for node, ahead in self._node_process.clocks_ahead_s.items()}
-        board.update(clocks_ahead_s=clocks)
+        status_registry.update(clocks_ahead_s=clocks)
         for node, ahead in clocks.items():
             if abs(ahead) >= CLOCK_DIFFERENCE_S and node not in self._reported_clocks:
                 self._reported_clocks.add(node)
                 where = "ahead of" if ahead > 0 else "behind"
-                tell(f"the clock of {node} is {abs(ahead):.0f} s {where} this host's", True)
-        if board.status.certificate_expires_s != self._expires_s:
-            self._expires_s = board.status.certificate_expires_s
+                log(f"the clock of {node} is {abs(ahead):.0f} s {where} this host's", True)
+        if status_registry.status.certificate_expires_s != self._expires_s:
+            self._expires_s = status_registry.status.certificate_expires_s
             self._node_process.rotate()
         self._check_evidence()
         if self._progress.is_ended:
-            board.update(missing={})
+            status_registry.update(missing={})
             return
         if time.time() >= self._options.until_s:
             raise RunAborted("the next day begins", ", ".join(self._reported_missing) or None)
@@ -450,18 +452,18 @@ class PeerWatch:
         for node, seconds in self._node_process.silences_s.items():
             if seconds > _SILENT_S:
                 missing[str(node)] = f"{node} has been silent for {seconds:.0f} s"
-        board.update(missing=missing)
-        fresh = {
+        status_registry.update(missing=missing)
+        newly_missing = {
             node: reason
             for node, reason in missing.items()
             if node not in self._reported_missing
             or _without_numbers(reason) != _without_numbers(self._reported_missing[node])
         }
-        if fresh:
-            tell(f"waiting: {'; '.join(fresh.values())}", True)
+        if newly_missing:
+            log(f"waiting: {'; '.join(newly_missing.values())}", True)
         reconnected = [node for node in self._reported_missing if node not in missing]
         if reconnected:
-            tell(
+            log(
                 f"{', '.join(reconnected)} {'is' if len(reconnected) == 1 else 'are'} connected",
                 False,
             )

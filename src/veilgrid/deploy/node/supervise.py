@@ -29,10 +29,10 @@ def is_deployment(path: Path) -> bool:
 
 
 def results_folder(folder: Path) -> Path:
-    """Return the default folder for a deployment's plans, or for a committee's results."""
-    plans, figures = folder / "plans", folder / "figures"
+    """Return the default folder for a deployment's plans, or for a committee's statistics."""
+    plans, statistics = folder / "plans", folder / "figures"
     is_committee = read_deployment(folder / DEPLOYMENT).scheme == COMMITTEE
-    return figures if is_committee and not plans.exists() else plans
+    return statistics if is_committee and not plans.exists() else plans
 
 
 def local_node_files(folder: Path) -> list[Path]:
@@ -57,7 +57,7 @@ def local_node_files(folder: Path) -> list[Path]:
 def run_host(folder: Path, options: Sequence[str], log: Callable[[str], None]) -> int:
     """Supervise the processes of this host until all have ended, or until SIGTERM or SIGINT.
 
-    The restart rule applies without a limit. SIGHUP is forwarded to all processes.
+    Crashed processes are restarted any number of times. SIGHUP is forwarded to all processes.
 
     Parameters
     ----------
@@ -83,7 +83,7 @@ def run_host(folder: Path, options: Sequence[str], log: Callable[[str], None]) -
     signals: list[int] = []
     for number in (signal.SIGTERM, signal.SIGINT, signal.SIGHUP):
         signal.signal(number, lambda number, _: signals.append(number))
-    supervisor = Supervisor(restarts_max=None, on_exit=lambda ending: log(str(ending)))
+    supervisor = Supervisor(restarts_max=None, on_exit=lambda process_exit: log(str(process_exit)))
     try:
         for path in files:
             supervisor.start(path.stem, partial(_launch_node, path, options))
@@ -91,7 +91,9 @@ def run_host(folder: Path, options: Sequence[str], log: Callable[[str], None]) -
             if signals.pop(0) != signal.SIGHUP:
                 return 0
             supervisor.send_signal(signal.SIGHUP)
-        return max(ending.code for path in files if (ending := supervisor.exit_of(path.stem)))
+        return max(
+            process_exit.code for path in files if (process_exit := supervisor.exit_of(path.stem))
+        )
     finally:
         supervisor.stop(lambda: supervisor.send_signal(signal.SIGTERM), _SHUTDOWN_TIMEOUT_S)
         supervisor.close()
