@@ -60,7 +60,7 @@ def hourly(scenario: Scenario) -> Scenario:
 
 
 def test_the_published_feeder_converges_with_penalty_growth_and_acceleration() -> None:
-    """Yingkou has 60 buses and 23 hops. The paper needs 654 iterations, and this at most 350."""
+    """Yingkou has 60 buses and depth 23. The paper needs 654 iterations, and this at most 350."""
     if not YINGKOU.is_dir():
         pytest.skip(f"{YINGKOU} is not there: its publisher gave no licence to ship it")
     scenario = hourly(Scenario.read(YINGKOU))

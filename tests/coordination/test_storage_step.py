@@ -19,7 +19,7 @@ PRODUCERS = ("pv", "wind", "generator")
 
 @st.composite
 def sites(draw: st.DrawFn) -> Site:
-    """Draw a site with at most one storage device, up to two producers and often a contract."""
+    """Draw a site with at most one storage device, up to two generators and often a contract."""
     horizon = draw(horizons(24))
     kinds = [*draw(st.lists(st.sampled_from(STORES), max_size=1))]
     kinds += draw(st.lists(st.sampled_from(PRODUCERS), max_size=2, unique=True))

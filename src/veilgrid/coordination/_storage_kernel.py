@@ -28,7 +28,7 @@ marginal value of power.
 class Stores(NamedTuple):
     """The parameters of sites that have at most one storage device each.
 
-    Arrays are (site, interval) or (site, producer, interval). Powers and energies are in per-unit
+    Arrays are (site, interval) or (site, generator, interval). Powers and energies are in per-unit
     and costs in currency. Energies are rescaled so that self-discharge and inflows drop out.
 
     Attributes
@@ -42,6 +42,7 @@ class Stores(NamedTuple):
     charge_gain, discharge_loss
         The energy added per unit of charging power, and removed per unit of discharging power.
     charge_linear, charge_quadratic, discharge_linear, discharge_quadratic
+        The cost coefficients of charging and of discharging.
     floor, ceiling
         The bounds of the stored energy at the end of each interval.
     produce_low, produce_high, produce_linear, produce_quadratic
@@ -83,30 +84,39 @@ def _solve_storage(
     (site,)
         True where the site's subproblem is feasible.
     """
-    count, interval_count = price.shape
-    power, value = np.zeros((count, interval_count)), np.zeros((count, interval_count))
-    is_feasible = np.ones(count) > 0
+    site_count, interval_count = price.shape
+    power, power_value = (
+        np.zeros((site_count, interval_count)),
+        np.zeros((site_count, interval_count)),
+    )
+    is_feasible = np.ones(site_count) > 0
     ramps = np.empty((2 + stores.produce_low.shape[1], 3))
     supply = np.empty((2 * len(ramps), 2))
-    points, sizes = (
+    breakpoints, breakpoint_counts = (
         np.empty((interval_count, 2 * len(supply) + 8, 4)),
         np.zeros(interval_count, np.int64),
     )
-    line = np.empty((interval_count * (points.shape[1] + 2) + 2, 2))
-    merged, cuts = np.empty_like(line), np.empty((interval_count, 2))
-    for i in range(count):
-        length, line[0, 0], line[0, 1] = 1, 0.0, 0.0
+    stored_energy = np.empty((interval_count * (breakpoints.shape[1] + 2) + 2, 2))
+    merged, clip_values = np.empty_like(stored_energy), np.empty((interval_count, 2))
+    for i in range(site_count):
+        length, stored_energy[0, 0], stored_energy[0, 1] = 1, 0.0, 0.0
         for t in range(interval_count):
-            corners = _supply_curve(
+            corner_count = _supply_curve(
                 stores, i, t, price[i, t], penalty[i, t], target[i, t], ramps, supply
             )
-            sizes[t] = _breakpoints(stores, i, t, supply[:corners], points[t])
-            if not sizes[t]:
+            breakpoint_counts[t] = _breakpoints(stores, i, t, supply[:corner_count], breakpoints[t])
+            if not breakpoint_counts[t]:
                 is_feasible[i] = False
                 break
-            length = _add_functions(line[:length], points[t, : sizes[t]], merged)
+            length = _add_functions(
+                stored_energy[:length], breakpoints[t, : breakpoint_counts[t]], merged
+            )
             length = _clip_function(
-                merged[:length], stores.floor[i, t], stores.ceiling[i, t], line, cuts[t]
+                merged[:length],
+                stores.floor[i, t],
+                stores.ceiling[i, t],
+                stored_energy,
+                clip_values[t],
             )
             if not length:
                 is_feasible[i] = False
@@ -115,9 +125,11 @@ def _solve_storage(
             continue
         energy_value = 0.0
         for t in range(interval_count - 1, -1, -1):
-            energy_value = min(max(energy_value, cuts[t, 0]), cuts[t, 1])
-            power[i, t], value[i, t] = _evaluate(points[t, : sizes[t]], energy_value)
-    return power, value, is_feasible
+            energy_value = min(max(energy_value, clip_values[t, 0]), clip_values[t, 1])
+            power[i, t], power_value[i, t] = _evaluate(
+                breakpoints[t, : breakpoint_counts[t]], energy_value
+            )
+    return power, power_value, is_feasible
 
 
 def _supply_curve(
@@ -130,43 +142,54 @@ def _supply_curve(
     ramps: Floats,
     supply: Floats,
 ) -> int:
-    """Write the supply curve that the meter and the producers offer to the storage.
+    """Write the supply curve that the grid connection and the generators present to the storage.
 
     Each corner is (marginal value of power, power). A ramp adds power from its starting value on,
     at ``1 / slope`` per unit of value, up to its width. Returns the number of corners.
     """
-    low, high, used = stores.low[i, t], stores.high[i, t], 0
-    base = low - stores.load[i, t]
-    level = price - penalty * target
+    low, high, ramp_count = stores.low[i, t], stores.high[i, t], 0
+    supply_min = low - stores.load[i, t]
+    effective_price = price - penalty * target
     if low < 0.0 or high <= 0.0:
-        start = level - stores.export_cost[i, t] + penalty * low
-        ramps[used, 0], ramps[used, 1], ramps[used, 2] = start, penalty, min(high, 0.0) - low
-        used += 1
+        start = effective_price - stores.export_cost[i, t] + penalty * low
+        ramps[ramp_count, 0], ramps[ramp_count, 1], ramps[ramp_count, 2] = (
+            start,
+            penalty,
+            min(high, 0.0) - low,
+        )
+        ramp_count += 1
     if high > 0.0:
-        begin = max(low, 0.0)
-        start = level + stores.import_cost[i, t] + penalty * begin
-        ramps[used, 0], ramps[used, 1], ramps[used, 2] = start, penalty, high - begin
-        used += 1
+        import_min = max(low, 0.0)
+        start = effective_price + stores.import_cost[i, t] + penalty * import_min
+        ramps[ramp_count, 0], ramps[ramp_count, 1], ramps[ramp_count, 2] = (
+            start,
+            penalty,
+            high - import_min,
+        )
+        ramp_count += 1
     for j in range(stores.produce_low.shape[1]):
         power_min, slope = stores.produce_low[i, j, t], stores.produce_quadratic[i, j, t]
-        base += power_min
+        supply_min += power_min
         if stores.produce_high[i, j, t] > power_min:
-            ramps[used, 0] = stores.produce_linear[i, j, t] + slope * power_min
-            ramps[used, 1], ramps[used, 2] = slope, stores.produce_high[i, j, t] - power_min
-            used += 1
-    for k in range(used):
+            ramps[ramp_count, 0] = stores.produce_linear[i, j, t] + slope * power_min
+            ramps[ramp_count, 1], ramps[ramp_count, 2] = (
+                slope,
+                stores.produce_high[i, j, t] - power_min,
+            )
+            ramp_count += 1
+    for k in range(ramp_count):
         for end in range(2):  # Insert both ends of the ramp in order.
-            energy_value, index = ramps[k, 0] + end * ramps[k, 1] * ramps[k, 2], 2 * k + end
-            while index and supply[index - 1, 0] > energy_value:
+            power_value, index = ramps[k, 0] + end * ramps[k, 1] * ramps[k, 2], 2 * k + end
+            while index and supply[index - 1, 0] > power_value:
                 supply[index, 0] = supply[index - 1, 0]
                 index -= 1
-            supply[index, 0] = energy_value
-    for k in range(2 * used):
-        total = base
-        for j in range(used):
+            supply[index, 0] = power_value
+    for k in range(2 * ramp_count):
+        total = supply_min
+        for j in range(ramp_count):
             total += min(max((supply[k, 0] - ramps[j, 0]) / ramps[j, 1], 0.0), ramps[j, 2])
         supply[k, 1] = total
-    return 2 * used
+    return 2 * ramp_count
 
 
 def _breakpoints(stores: Stores, i: int, t: int, supply: Floats, points: Floats) -> int:
@@ -279,14 +302,20 @@ def _clip_function(merged: Floats, floor: float, ceiling: float, line: Floats, c
     for k in range(last + 1):
         energy = merged[k, 1]
         if k:
-            energy_value, before = merged[k - 1, 0], merged[k - 1, 1]
-            rise = merged[k, 0] - energy_value
-            if before < floor <= energy:
-                cuts[0] = energy_value + (floor - before) / (energy - before) * rise
+            energy_value, previous_energy = merged[k - 1, 0], merged[k - 1, 1]
+            value_step = merged[k, 0] - energy_value
+            if previous_energy < floor <= energy:
+                cuts[0] = (
+                    energy_value
+                    + (floor - previous_energy) / (energy - previous_energy) * value_step
+                )
                 line[size, 0], line[size, 1] = cuts[0], floor
                 size += 1
-            if before <= ceiling < energy:
-                cuts[1] = energy_value + (ceiling - before) / (energy - before) * rise
+            if previous_energy <= ceiling < energy:
+                cuts[1] = (
+                    energy_value
+                    + (ceiling - previous_energy) / (energy - previous_energy) * value_step
+                )
                 line[size, 0], line[size, 1] = cuts[1], ceiling
                 size += 1
         if floor <= energy <= ceiling:

@@ -12,7 +12,7 @@ from veilgrid.grid.day import Day
 class Offer(msgspec.Struct, frozen=True, tag=True):
     """The prices and targets that the coordinator sends to a site, as (interval,) float64 arrays.
 
-    ``powers`` holds one signed byte per interval. The site's penalties are multiplied by
+    ``penalty_exponents`` holds one signed byte per interval. The site's penalties are multiplied by
     :data:`veilgrid.coordination.anderson.BALANCE_FACTOR` raised to these exponents.
     """
 
@@ -81,25 +81,25 @@ def estimate_traffic(
     """
     active = bytes(8 * day.interval_count)
     reactive = b"" if are_limits_absent else active
-    powers = bytes(day.interval_count)
-    flexible, count = len(day.flexible), len(day.sites)
+    exponents = bytes(day.interval_count)
+    flexible_count, site_count = len(day.flexible), len(day.sites)
     messages: list[tuple[int, Message]] = [
-        (count - flexible, DemandAnswer(0, active, reactive, 0.0))
+        (site_count - flexible_count, DemandAnswer(0, active, reactive, 0.0))
     ]
     for iteration in range(1, iterations + 1):
-        if iteration > 1:  # The first iteration uses the public tariff and needs no offer.
+        if iteration > 1:  # The first iteration uses the public tariff and needs no prices.
             messages.append(
-                (flexible, Offer(iteration, active, reactive, active, reactive, powers))
+                (flexible_count, Offer(iteration, active, reactive, active, reactive, exponents))
             )
-        messages.append((flexible, DemandAnswer(iteration, active, reactive, 0.0)))
+        messages.append((flexible_count, DemandAnswer(iteration, active, reactive, 0.0)))
     for iteration in checked:
         messages += [
-            (flexible, GapRequest(iteration, active, reactive)),
-            (flexible, SiteGap(iteration, 0.0)),
+            (flexible_count, GapRequest(iteration, active, reactive)),
+            (flexible_count, SiteGap(iteration, 0.0)),
         ]
-    messages.append((count - flexible, EndOfRun(0, status)))
-    messages.append((flexible, EndOfRun(iterations, status)))
+    messages.append((site_count - flexible_count, EndOfRun(0, status)))
+    messages.append((flexible_count, EndOfRun(iterations, status)))
     return (
-        sum(number for number, _ in messages),
-        sum(number * len(msgspec.msgpack.encode(message)) for number, message in messages),
+        sum(copies for copies, _ in messages),
+        sum(copies * len(msgspec.msgpack.encode(message)) for copies, message in messages),
     )

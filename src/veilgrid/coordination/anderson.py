@@ -2,6 +2,9 @@
 
 The mixing weights depend only on the Gram matrix of past residuals. Sites can therefore keep their
 parts of the state private and sum only inner products [Walker and Ni 2011].
+
+For an iteration ``x -> g(x)``, the *output* is ``g(x)`` and the residual is ``g(x) - x``. A *plain*
+step moves to the output. A *mixed* step moves to a weighted combination of past outputs.
 """
 
 from collections import deque
@@ -42,8 +45,8 @@ def safeguard_step(
     ``length`` is the distance from the plain to the mixed iterate. ``drift`` and ``residual`` are
     the norms of the mixed and the plain residual.
     """
-    reach = REACH_MAX * residual / length if length > REACH_MAX * residual else 1.0
-    return reach, 1.0 if drift <= DRIFT_MIN * residual else min(2.0 * stretch, STRETCH_MAX)
+    step_fraction = REACH_MAX * residual / length if length > REACH_MAX * residual else 1.0
+    return step_fraction, 1.0 if drift <= DRIFT_MIN * residual else min(2.0 * stretch, STRETCH_MAX)
 
 
 def mixing_weights(gram: Floats, regularisation: float = 1e-10) -> Floats:
@@ -52,7 +55,7 @@ def mixing_weights(gram: Floats, regularisation: float = 1e-10) -> Floats:
     Parameters
     ----------
     gram : (past, past)
-        Inner products of the residuals ``image - point``, newest last.
+        Inner products of the residuals ``g(x) - x``, newest last.
     regularisation : > 0
         The ridge term, relative to the mean squared residual. Larger values are more cautious.
 
@@ -65,27 +68,27 @@ def mixing_weights(gram: Floats, regularisation: float = 1e-10) -> Floats:
     scale = float(np.trace(gram)) / count
     if not np.isfinite(scale) or scale <= 0.0:
         return np.asarray(np.eye(count)[-1])
-    ridge = gram / scale + regularisation * np.eye(count)
-    raw = np.linalg.lstsq(ridge, np.ones(count), rcond=None)[0]
-    total = float(raw.sum())
+    regularised = gram / scale + regularisation * np.eye(count)
+    unnormalised = np.linalg.lstsq(regularised, np.ones(count), rcond=None)[0]
+    total = float(unnormalised.sum())
     if not np.isfinite(total) or abs(total) < 1e-12:
         return np.asarray(np.eye(count)[-1])
-    return np.asarray(raw / total)
+    return np.asarray(unnormalised / total)
 
 
 class Anderson:
-    """Anderson acceleration of ``point -> image``.
+    """Anderson acceleration of a fixed-point iteration ``x -> g(x)``.
 
-    The caller safeguards the step and calls :meth:`forget`.
+    The caller safeguards the step and calls :meth:`reset`.
 
     Parameters
     ----------
     memory : >= 1
-        The number of past pairs to mix. A value of 1 disables acceleration.
+        The number of past iterates to mix. A value of 1 disables acceleration.
     """
 
     def __init__(self, memory: int, regularisation: float = 1e-10) -> None:
-        invariant(memory >= 1, "acceleration remembers at least the present pair")
+        invariant(memory >= 1, "the history holds at least the current iterate")
         self._images: deque[Floats] = deque(maxlen=memory)
         self._residuals: deque[Floats] = deque(maxlen=memory)
         self._regularisation = regularisation
@@ -96,12 +99,12 @@ class Anderson:
         self._residuals.clear()
 
     def remember(self, point: Floats, image: Floats) -> None:
-        """Add a point and its image to the history. Both arrays are flat."""
+        """Add an iterate and the output of the map for it to the history. Both arrays are flat."""
         self._images.append(image)
         self._residuals.append(image - point)
 
     def mix(self) -> tuple[Floats, Floats]:
-        """Return the weighted combinations of the stored images and of the stored residuals.
+        """Return the weighted combinations of the stored outputs and of the stored residuals.
 
         The mixed residual is close to the smallest one that the history can produce.
         """
@@ -122,8 +125,9 @@ class IntervalBalance:
 
     Attributes
     ----------
-    powers : (interval,), -:data:`POWER_MAX` to :data:`POWER_MAX`
-        The penalties of all sites are multiplied by :data:`BALANCE_FACTOR` to these powers.
+    powers : (interval,), -:data:`EXPONENT_MAX` to :data:`EXPONENT_MAX`
+        The penalties of all sites are multiplied by :data:`BALANCE_FACTOR` raised to these
+        exponents.
     """
 
     JUDGED = (7, 13, 19, 25, 31, 37, 43, 61, 85, 109)
@@ -172,9 +176,9 @@ class IntervalBalance:
         is_stiffer, is_softer : (interval,)
             The intervals in which prices, and in which targets, moved too far.
         """
-        moved = self.powers + is_stiffer - (is_softer & ~is_stiffer)
-        before, self.powers = self.powers, clip_exponents(moved)
-        return bool((self.powers != before).any())
+        updated = self.powers + is_stiffer - (is_softer & ~is_stiffer)
+        previous, self.powers = self.powers, clip_exponents(updated)
+        return bool((self.powers != previous).any())
 
 
 def penalty_scaling_of(powers: Powers) -> Floats:
@@ -205,7 +209,7 @@ class GuardedAnderson:
     Parameters
     ----------
     memory : >= 1
-        The number of past pairs to mix. A value of 1 gives the plain iteration.
+        The number of past iterates to mix. A value of 1 gives the plain iteration.
     interval : >= 1
         The number of steps between two mixings.
     """
@@ -229,7 +233,7 @@ class GuardedAnderson:
         self._stretch, self._step = 1.0, 0
 
     def mix(self, point: Floats, step: Floats, *, is_plain: bool = False) -> Floats:
-        """Return the next iterate after the plain step ``point -> point + step``. Arrays are flat.
+        """Return the next iterate after the plain step ``iterate + step``. Arrays are flat.
 
         ``is_plain`` disables mixing. Near the optimum, plain steps reliably reduce the remaining
         residual, whereas mixing may not.
@@ -237,21 +241,21 @@ class GuardedAnderson:
         if self._memory == 1:
             return point + step
         residual = _norm(step)
-        plain, self._plain = self._plain, None
-        if plain is not None and residual > GROWTH_MAX * self._residual:
+        fallback, self._plain = self._plain, None
+        if fallback is not None and residual > GROWTH_MAX * self._residual:
             self._mixer.forget()
             self._stretch = 1.0
-            return plain
-        image = point + step
-        self._mixer.remember(point, image)
+            return fallback
+        output = point + step
+        self._mixer.remember(point, output)
         self._step += 1
         if self._step % self._interval or is_plain:
-            return image
-        mixed, drift = self._mixer.mix()
-        self._plain, self._residual = image, residual
-        reach, self._stretch = safeguard_step(
-            _norm(mixed - image), _norm(drift), residual, self._stretch
+            return output
+        mixed, mixed_residual = self._mixer.mix()
+        self._plain, self._residual = output, residual
+        step_fraction, self._stretch = safeguard_step(
+            _norm(mixed - output), _norm(mixed_residual), residual, self._stretch
         )
-        if reach < 1.0:
-            mixed = image + reach * (mixed - image)
-        return mixed + self._stretch * drift if self.is_striding else mixed
+        if step_fraction < 1.0:
+            mixed = output + step_fraction * (mixed - output)
+        return mixed + self._stretch * mixed_residual if self.is_striding else mixed

@@ -77,10 +77,10 @@ def alone(day: Day) -> Coordination:
     again as a mixed-integer problem.
     """
     starts = range(0, len(day.sites), SITES_AT_ONCE)
-    parts = [
+    batches = [
         _solve_batch_alone(day, list(day.sites[start : start + SITES_AT_ONCE])) for start in starts
     ]
-    solutions, plans, prices = zip(*parts, strict=True)
+    solutions, plans, prices = zip(*batches, strict=True)
     failed = (solution for solution in solutions if solution.status is not SolveStatus.OPTIMAL)
     setpoints = [x for plan in plans for x in plan]
     return _to_coordination(day, next(failed, solutions[0]), setpoints, np.concatenate(prices))
@@ -88,15 +88,15 @@ def alone(day: Day) -> Coordination:
 
 def _solve_batch_alone(day: Day, sites: list[Site]) -> tuple[Solution, list[Floats], Floats]:
     """Solve a batch of stand-alone sites, and return the solution, set-points and prices."""
-    count = day.interval_count
+    interval_count = day.interval_count
     stacked = stack(sites)
     inject = sparse.block_diag([site.inject_p for site in sites], format="csc")
     demand = np.concatenate([site.load_p for site in sites])
     identity = sparse.identity(len(demand))
-    width = stacked.matrix.shape[1]
-    contracts = 2 * len(demand)
+    variable_count = stacked.matrix.shape[1]
+    trade_variable_count = 2 * len(demand)
     problem = QuadraticProgram(
-        quadratic=_widen(stacked.quadratic, contracts),
+        quadratic=_widen(stacked.quadratic, trade_variable_count),
         linear=np.concatenate(
             [stacked.linear, np.tile(day.buy, len(sites)), -np.tile(day.sell, len(sites))]
         ),
@@ -110,17 +110,17 @@ def _solve_batch_alone(day: Day, sites: list[Site]) -> tuple[Solution, list[Floa
                 ]
             )
         ),
-        lower=np.concatenate([stacked.lower, demand, np.zeros(contracts)]),
-        upper=np.concatenate([stacked.upper, demand, np.full(contracts, np.inf)]),
+        lower=np.concatenate([stacked.lower, demand, np.zeros(trade_variable_count)]),
+        upper=np.concatenate([stacked.upper, demand, np.full(trade_variable_count, np.inf)]),
     )
     solution = solve(problem)
-    setpoints = unstack(sites, solution.x[:width])
+    setpoints = unstack(sites, solution.x[:variable_count])
     is_solved = solution.status is SolveStatus.OPTIMAL
     for index, (site, x) in enumerate(zip(sites, setpoints, strict=True)):
         if is_solved and violates_decisions(site, x):
             setpoints[index] = plan_site_alone(day, site)
     price = -solution.multipliers[len(stacked.lower) : len(stacked.lower) + len(demand)]
-    return solution, setpoints, price.reshape(len(sites), count)
+    return solution, setpoints, price.reshape(len(sites), interval_count)
 
 
 def solve_site_mixed_integer(day: Day, site: Site) -> MixedSolution:
@@ -151,7 +151,11 @@ def fix_standalone_decisions(day: Day, site: Site) -> Site:
 
 
 def fix_rule_decisions(day: Day) -> Day:
-    """Fix the decisions of sites with minimum run times or grid rules, to get a convex problem."""
+    """Fix the integer decisions of sites with minimum run times or conditional constraints.
+
+    The result is a convex problem. A conditional constraint applies only while a device runs, such
+    as a ban on charging a battery from the grid.
+    """
     sites = [
         fix_standalone_decisions(day, site) if site.min_runs or site.conditions else site
         for site in day.sites
@@ -186,7 +190,7 @@ def _to_coordination(
 
 
 class ActiveRow(NamedTuple):
-    """A network constraint that has been added to the central problem."""
+    """A network constraint in the central problem: a row of :class:`Limits` in one interval."""
 
     number: int
     interval: int
@@ -196,13 +200,18 @@ class ActiveRow(NamedTuple):
 class Central:
     """The central problem with the network constraints that have been generated so far.
 
-    :meth:`problem` relaxes the integer decisions of devices, and :meth:`mixed` solves for them.
+    :meth:`build_program` relaxes the integer decisions of devices, and :meth:`solve_mixed_integer`
+    solves for them.
 
     Attributes
     ----------
     part
         If the day covers only some sites of the network: their buses, and the fixed net demands of
         all other sites, (active or reactive, bus, interval).
+    own
+        The stacked problems of the sites.
+    rows
+        The network constraints that have been added.
     """
 
     day: Day
@@ -225,28 +234,32 @@ class Central:
         return self._merge_demands([site.load_p for site in sites], [site.load_q for site in sites])
 
     def problem(self) -> QuadraticProgram:
-        day, count = self.day, self.day.interval_count
+        """Build the convex program. Import and export at the substation are its last variables."""
+        day, interval_count = self.day, self.day.interval_count
         sites = day.sites
-        width = self.own.matrix.shape[1]
+        variable_count = self.own.matrix.shape[1]
         injection = sparse.hstack([site.inject_p for site in sites])
         load = self._loads[0].sum(axis=0)
-        network, bound = self._network_rows()
-        identity, zeros = sparse.identity(count), sparse.csc_matrix((count, count))
-        free = sparse.csc_matrix((self.own.matrix.shape[0], count))
-        slack = sparse.csc_matrix((len(bound), count))
+        network_rows, bound = self._network_rows()
+        identity, zeros = (
+            sparse.identity(interval_count),
+            sparse.csc_matrix((interval_count, interval_count)),
+        )
+        site_row_padding = sparse.csc_matrix((self.own.matrix.shape[0], interval_count))
+        network_row_padding = sparse.csc_matrix((len(bound), interval_count))
         matrix = sparse.bmat(
             [
-                [self.own.matrix, free, free],
+                [self.own.matrix, site_row_padding, site_row_padding],
                 [injection, identity, -identity],
-                [sparse.csc_matrix((count, width)), identity, zeros],
-                [sparse.csc_matrix((count, width)), zeros, identity],
-                [network, slack, slack],
+                [sparse.csc_matrix((interval_count, variable_count)), identity, zeros],
+                [sparse.csc_matrix((interval_count, variable_count)), zeros, identity],
+                [network_rows, network_row_padding, network_row_padding],
             ]
         )
         no_lower = np.full(len(bound), -np.inf)
-        zero, no_upper = np.zeros(2 * count), np.full(2 * count, np.inf)
+        zero, no_upper = np.zeros(2 * interval_count), np.full(2 * interval_count, np.inf)
         return QuadraticProgram(
-            quadratic=_widen(self.own.quadratic, 2 * count),
+            quadratic=_widen(self.own.quadratic, 2 * interval_count),
             linear=np.concatenate([self.own.linear, day.buy, -day.sell]),
             matrix=sparse.csc_matrix(matrix),
             lower=np.concatenate([self.own.lower, load, zero, no_lower]),
@@ -259,9 +272,9 @@ class Central:
         If ``is_limited`` is true, violated network constraints are added until none remains.
         """
         sites, extra_count = self.day.sites, 2 * self.day.interval_count
-        choices = choices_of(sites, extra_count)
+        decisions = choices_of(sites, extra_count)
         while True:
-            solution = solve_mixed(self.problem(), choices)
+            solution = solve_mixed(self.problem(), decisions)
             x = solution.x[: max(len(solution.x) - extra_count, 0)]
             has_limits = is_limited and not self.limits.are_absent
             if not len(x) or not has_limits or not self.grow(unstack(list(sites), x)):
@@ -269,10 +282,10 @@ class Central:
 
     def _network_rows(self) -> tuple[sparse.csr_matrix, Floats]:
         """Express the constraints ``a_p . d + a_q . q <= bound`` in the sites' variables."""
-        width = self.own.matrix.shape[1]
+        variable_count = self.own.matrix.shape[1]
         if not self.rows:
-            return sparse.csr_matrix((0, width)), np.zeros(0)
-        sites, count = self.day.sites, self.day.interval_count
+            return sparse.csr_matrix((0, variable_count)), np.zeros(0)
+        sites, interval_count = self.day.sites, self.day.interval_count
         load_p, load_q = self._loads
         buses = np.arange(len(sites)) if self.part is None else np.array(self.part[0])
         # These matrices map variables to (bus, interval), flattened in bus-major order.
@@ -280,37 +293,45 @@ class Central:
         inject_q = sparse.block_diag([site.inject_q for site in sites], format="csr")
         bound = np.zeros(len(self.rows))
         coefficients_p, coefficients_q, columns, row_indices = [], [], [], []
-        offsets = np.arange(len(sites)) * count
-        for position, (number, interval) in enumerate(self.rows):
-            active, reactive, limit = self.limits.row(number)
-            limit -= self.limits.narrowing(number, interval)
+        offsets = np.arange(len(sites)) * interval_count
+        for position, (row, interval) in enumerate(self.rows):
+            active, reactive, limit = self.limits.row(row)
+            limit -= self.limits.narrowing(row, interval)
             bound[position] = limit - active @ load_p[:, interval] - reactive @ load_q[:, interval]
-            moved = np.flatnonzero((active[buses] != 0.0) | (reactive[buses] != 0.0))
-            coefficients_p.append(-active[buses[moved]])
-            coefficients_q.append(-reactive[buses[moved]])
-            columns.append(offsets[moved] + interval)
-            row_indices.append(np.full(len(moved), position))
-        shape = (len(self.rows), len(sites) * count)
-        where = (np.concatenate(row_indices), np.concatenate(columns))
-        matrix = sparse.csr_matrix((np.concatenate(coefficients_p), where), shape=shape) @ inject_p
-        matrix += sparse.csr_matrix((np.concatenate(coefficients_q), where), shape=shape) @ inject_q
+            affected = np.flatnonzero((active[buses] != 0.0) | (reactive[buses] != 0.0))
+            coefficients_p.append(-active[buses[affected]])
+            coefficients_q.append(-reactive[buses[affected]])
+            columns.append(offsets[affected] + interval)
+            row_indices.append(np.full(len(affected), position))
+        shape = (len(self.rows), len(sites) * interval_count)
+        entry_positions = (np.concatenate(row_indices), np.concatenate(columns))
+        matrix = (
+            sparse.csr_matrix((np.concatenate(coefficients_p), entry_positions), shape=shape)
+            @ inject_p
+        )
+        matrix += (
+            sparse.csr_matrix((np.concatenate(coefficients_q), entry_positions), shape=shape)
+            @ inject_q
+        )
         matrix.eliminate_zeros()
         return matrix, bound
 
     def grow(self, setpoints: list[Floats]) -> bool:
         """Add the most violated constraints of each interval, and return whether there were any."""
-        state = flows(self.limits.tree, *self._merge_demands(*self.day.demands(setpoints)))
-        near = self.limits.near(state, -LIMIT_TOLERANCE)
-        excess = self.limits.excess(Flows(*(part[:, near] for part in state)), near)
-        known, batch_size = set(self.rows), max(ROWS_PER_PASS, len(setpoints) // SITES_PER_ROW)
+        network_flows = flows(self.limits.tree, *self._merge_demands(*self.day.demands(setpoints)))
+        candidate_intervals = self.limits.near(network_flows, -LIMIT_TOLERANCE)
+        excess = self.limits.excess(
+            Flows(*(part[:, candidate_intervals] for part in network_flows)), candidate_intervals
+        )
+        existing, batch_size = set(self.rows), max(ROWS_PER_PASS, len(setpoints) // SITES_PER_ROW)
         added = False
-        for interval, violations in zip(near, excess.T, strict=True):
+        for interval, violations in zip(candidate_intervals, excess.T, strict=True):
             exceeded = np.flatnonzero(violations > LIMIT_TOLERANCE)
-            for number in exceeded[
+            for row_index in exceeded[
                 np.argsort(violations[exceeded], kind="stable")[::-1][:batch_size]
             ]:
-                row = ActiveRow(int(number), int(interval))
-                if row not in known:
+                row = ActiveRow(int(row_index), int(interval))
+                if row not in existing:
                     self.rows.append(row)
                     added = True
         return added
@@ -323,24 +344,24 @@ def central(day: Day, limits: Limits) -> Coordination:
     """
     sites = list(day.sites)
     problem = Central(day, limits, stack(sites), [])
-    count = day.interval_count
+    interval_count = day.interval_count
     while True:
         program = problem.problem()
         solution = solve(program)
         setpoints = unstack(sites, solution.x)
         if solution.status is not SolveStatus.OPTIMAL:
-            no_prices = np.zeros((len(sites), count))
+            no_prices = np.zeros((len(sites), interval_count))
             return _to_coordination(day, solution, [], no_prices, _least_violation(problem))
         if limits.are_absent or not problem.grow(setpoints):
             break
-    first = problem.own.matrix.shape[0]
-    base = -solution.multipliers[first : first + count]
-    price_p = np.tile(base, (len(sites), 1))
+    first_balance_row = problem.own.matrix.shape[0]
+    substation_price = -solution.multipliers[first_balance_row : first_balance_row + interval_count]
+    price_p = np.tile(substation_price, (len(sites), 1))
     price_q = np.zeros_like(price_p)
     shadow_prices = solution.multipliers[len(solution.multipliers) - len(problem.rows) :]
     if len(shadow_prices) == len(problem.rows):
-        for (number, interval), shadow_price in zip(problem.rows, shadow_prices, strict=True):
-            active, reactive, _ = limits.row(number)
+        for (row, interval), shadow_price in zip(problem.rows, shadow_prices, strict=True):
+            active, reactive, _ = limits.row(row)
             price_p[:, interval] += shadow_price * active
             price_q[:, interval] += shadow_price * reactive
     return _to_coordination(day, solution, setpoints, price_p, price_q=price_q)
@@ -366,13 +387,13 @@ def _least_violation(problem: Central) -> tuple[tuple[int, int, float], ...]:
     sites = list(problem.day.sites)
     while True:
         program = problem.problem()
-        first = len(program.lower) - len(problem.rows)
-        soft = np.zeros(len(program.lower))
+        first_network_row = len(program.lower) - len(problem.rows)
+        slack_weights = np.zeros(len(program.lower))
         for position, row in enumerate(problem.rows):
             active, reactive, _ = problem.limits.row(row.number)
             largest = float(max(np.abs(active).max(), np.abs(reactive).max()))
-            soft[first + position] = 1.0 / largest if largest > 0.0 else 1.0
-        relaxation = solve_elastic(program, soft)
+            slack_weights[first_network_row + position] = 1.0 / largest if largest > 0.0 else 1.0
+        relaxation = solve_elastic(program, slack_weights)
         if relaxation.is_hard_infeasible:
             raise InputError(diagnose_infeasible_sites(sites, problem.day.network.base_mva))
         if not problem.grow(unstack(sites, relaxation.x)):
@@ -380,7 +401,7 @@ def _least_violation(problem: Central) -> tuple[tuple[int, int, float], ...]:
     return tuple(
         (number, interval, float(amount))
         for (number, interval), amount in zip(
-            problem.rows, relaxation.violation[first:], strict=True
+            problem.rows, relaxation.violation[first_network_row:], strict=True
         )
         if amount > LIMIT_TOLERANCE
     )
@@ -396,9 +417,9 @@ def diagnose_infeasible_sites(sites: list[Site], base_mva: float | None = None) 
         if not site.row_names:
             continue  # Bounds alone never contradict each other.
         program = stack([site])
-        soft = np.zeros(len(program.lower))
-        soft[: site.matrix.shape[0]] = 1.0
-        relaxation = solve_elastic(program, soft)
+        slack_weights = np.zeros(len(program.lower))
+        slack_weights[: site.matrix.shape[0]] = 1.0
+        relaxation = solve_elastic(program, slack_weights)
         start = 0
         for device, label, length in site.row_names:
             violations = np.abs(relaxation.violation[start : start + length])
@@ -414,10 +435,12 @@ def diagnose_infeasible_sites(sites: list[Site], base_mva: float | None = None) 
                     f" in interval {violations.argmax()}" if length == site.interval_count else ""
                 )
                 is_fuse = label.startswith("limit of phase")
-                part = "fuse or import limit in contracts.csv" if is_fuse else f"device {device}"
+                component = (
+                    "fuse or import limit in contracts.csv" if is_fuse else f"device {device}"
+                )
                 findings.append(
                     Finding(
-                        f"site {site.name}, {part}",
+                        f"site {site.name}, {component}",
                         f"{label} cannot be met: short by {shortfall}{interval_text}",
                         "plan with --best-effort to get as much as is possible",
                     )

@@ -45,7 +45,8 @@ It applies when costs and revenues cancel.
 class Balance(StrEnum):
     """The granularity of residual balancing.
 
-    Masked sites balance the whole day, since a factor per interval would leak more to workers.
+    The scheme ``masked`` uses one factor for the whole day, since a factor per interval would leak
+    more to the third parties that solve its subproblems.
     """
 
     BY_INTERVAL = "interval"
@@ -69,6 +70,7 @@ class ExchangeSettings:
     penalty : > 0
         The ADMM penalty, in units of the mean tariff divided by a site's power range.
     relaxation : in [1, 2)
+        The over-relaxation factor.
     evenness : in [0, 1]
         With 1, all sites have the same penalty. With 0, it is inversely proportional to each site's
         power range.
@@ -79,7 +81,7 @@ class ExchangeSettings:
     inner_share : in [0, 1)
         The fraction of ``gap_max`` that may be spent on tightening network constraints.
     balance
-        The granularity at which penalties adapt (:class:`IntervalBalance`).
+        The granularity at which penalties adapt (:class:`ResidualBalancing`).
     shadow_price_max : > 0
         The upper bound of a constraint's shadow price, in units of the highest tariff.
     """
@@ -145,14 +147,14 @@ class ExchangeState:
             not flexible before start from it.
         """
         row_of = {name: row for row, name in enumerate(self.members)}
-        known = [row for row, name in enumerate(opening.members) if name in row_of]
-        if not known or self.target_p.shape[1:] != opening.target_p.shape[1:]:
+        matched_rows = [row for row, name in enumerate(opening.members) if name in row_of]
+        if not matched_rows or self.target_p.shape[1:] != opening.target_p.shape[1:]:
             return None
-        rows = [row_of[opening.members[row]] for row in known]
+        rows = [row_of[opening.members[row]] for row in matched_rows]
 
         def merge(old: Floats, new: Floats) -> Floats:
             values = new.copy()
-            values[known] = old[rows]
+            values[matched_rows] = old[rows]
             return values
 
         return ExchangeState(
@@ -191,8 +193,8 @@ class Metric:
             ]
         )
         price = float(np.mean(np.maximum(np.abs(day.buy), np.abs(day.sell)))) or 1.0
-        widest = float(ranges.max(initial=0.0)) or 1.0
-        power_ranges = np.maximum(ranges, 0.05 * widest)
+        largest_range = float(ranges.max(initial=0.0)) or 1.0
+        power_ranges = np.maximum(ranges, 0.05 * largest_range)
         median_range = float(np.median(power_ranges)) if len(power_ranges) else 1.0
         active = penalty * price / (power_ranges ** (1.0 - evenness) * median_range**evenness)
         return cls(active=active, reactive=np.zeros_like(active) if limits.are_absent else active)
@@ -236,8 +238,8 @@ def shadow_price_ceiling(settings: ExchangeSettings, day: "Day | KnownDay") -> f
     If the buying price is zero, the selling price or else one sets the scale, since the bound has
     to be positive.
     """
-    highest = float(np.max(np.abs(day.buy))) or float(np.max(np.abs(day.sell))) or 1.0
-    return settings.shadow_price_max * highest
+    tariff_max = float(np.max(np.abs(day.buy))) or float(np.max(np.abs(day.sell))) or 1.0
+    return settings.shadow_price_max * tariff_max
 
 
 def is_tightening_due(iteration: int, inner_cost: float, budget: float) -> bool:
@@ -265,7 +267,7 @@ def _scatter(values: Floats, members: list[int], count: int) -> Floats:
 class Coordinator:
     """The coordinator's side of ADMM, which holds the states and performs the network step.
 
-    It does no I/O. Calls of :meth:`offer` and :meth:`take` alternate.
+    It does no I/O. Calls of :meth:`update_prices` and :meth:`update_states` alternate.
     """
 
     def __init__(
@@ -298,23 +300,23 @@ class Coordinator:
 
     def without(self, bus: int) -> "Coordinator":
         """Return a new, unstarted coordinator that treats the site at ``bus`` as inflexible."""
-        terms = replace(self._terms, members=tuple(i for i in self.members if i != bus))
-        metric = self.metric.without(self.members.index(bus))
-        other = Coordinator(terms, self._limits, metric, self.settings)
+        view = replace(self._terms, members=tuple(i for i in self.members if i != bus))
+        penalties = self.metric.without(self.members.index(bus))
+        other = Coordinator(view, self._limits, penalties, self.settings)
         other.network.announced = self.network.announced
         return other
 
     def _apply_penalty_scaling(self) -> None:
         """Apply the current penalty scaling factors."""
-        stiffness = self._balance.stiffness
-        penalties = np.concatenate([self.metric.active, self.metric.reactive])[:, np.newaxis]
-        self._weight = np.sqrt(penalties * stiffness)
-        self.network.stiffen(stiffness)
+        penalty_scale = self._balance.stiffness
+        base_penalties = np.concatenate([self.metric.active, self.metric.reactive])[:, np.newaxis]
+        self._weight = np.sqrt(base_penalties * penalty_scale)
+        self.network.stiffen(penalty_scale)
 
     @property
     def result(self) -> NetworkTarget:
         """The result of the last network step."""
-        invariant(self._target is not None, "an offer was made before its result is asked for")
+        invariant(self._target is not None, "a network step precedes its result")
         return self._target  # type: ignore[return-value]
 
     def declare(self, demand_p: Floats, demand_q: Floats) -> None:
@@ -342,7 +344,7 @@ class Coordinator:
         ExchangeState
             Targets and prices for the flexible sites, or ``None`` if the run continues unchanged.
         """
-        invariant(self._opening is not None, "a run is begun before it is resumed")
+        invariant(self._opening is not None, "a run is started before its warm start")
         state = last.fitted(self._opening)  # type: ignore[arg-type]
         if state is None:
             return None
@@ -353,12 +355,16 @@ class Coordinator:
 
     def _set_state(self, state: ExchangeState) -> None:
         """Set the states that correspond to these targets and prices."""
-        members, metric, stiffness = self.members, self.metric, self._balance.stiffness
-        penalty = metric.active[:, np.newaxis] * stiffness
-        self._state_p[members] = state.target_p + state.price_p / penalty
+        flexible_buses, penalties, penalty_scale = (
+            self.members,
+            self.metric,
+            self._balance.stiffness,
+        )
+        penalty = penalties.active[:, np.newaxis] * penalty_scale
+        self._state_p[flexible_buses] = state.target_p + state.price_p / penalty
         if self._has_reactive:
-            penalty = metric.reactive[:, np.newaxis] * stiffness
-            self._state_q[members] = state.target_q + state.price_q / penalty
+            penalty = penalties.reactive[:, np.newaxis] * penalty_scale
+            self._state_q[flexible_buses] = state.target_q + state.price_q / penalty
 
     def offer(self) -> ExchangeState:
         """Perform the network step, and return targets and prices for the flexible sites."""
@@ -368,51 +374,51 @@ class Coordinator:
             self._tighten(previous)
         self._target = current = self.network.project(self._state_p, self._state_q)
         is_changed = previous is not None and self._measure_step(previous, current)
-        members = self.members
-        next_offer = ExchangeState(
-            target_p=current.target_p[members],
-            target_q=current.target_q[members],
-            price_p=current.price_p[members],
-            price_q=current.price_q[members],
+        flexible_buses = self.members
+        iterate = ExchangeState(
+            target_p=current.target_p[flexible_buses],
+            target_q=current.target_q[flexible_buses],
+            price_p=current.price_p[flexible_buses],
+            price_q=current.price_q[flexible_buses],
             powers=self._balance.powers,
             members=self._names,
         )
         if is_changed:
             # With new penalties, the same targets and prices correspond to different states.
             self._apply_penalty_scaling()
-            self._set_state(next_offer)
+            self._set_state(iterate)
             self._mixer.forget()
-        return next_offer
+        return iterate
 
     def _tighten(self, previous: NetworkTarget) -> None:
         """Update the constraint tightening margin if an update is due."""
-        paid = previous.price * previous.target_p.sum(axis=0)
-        bought = float(paid.sum())
+        payments = previous.price * previous.target_p.sum(axis=0)
+        substation_cost = float(payments.sum())
         # The gap is relative to the total cost, but an even smaller margin needs fewer iterations.
-        scale = min(abs(bought), abs(self._own_cost + bought))
-        scale = max(scale, SCALE_MIN * float(np.abs(paid).sum()))
+        scale = min(abs(substation_cost), abs(self._own_cost + substation_cost))
+        scale = max(scale, SCALE_MIN * float(np.abs(payments).sum()))
         budget = self.settings.inner_share * self.settings.gap_max * scale
         if is_tightening_due(self._offers, self.network.inner_cost, budget):
             self.network.tighten(budget)
 
     def _measure_step(self, previous: NetworkTarget, current: NetworkTarget) -> bool:
         """Update the dual residual, rebalance the penalties, and return whether they changed."""
-        members = self.members
+        flexible_buses = self.members
 
-        def moved(before: Floats, after: Floats) -> Floats:
-            return after[members] - before[members]
+        def change(before: Floats, after: Floats) -> Floats:
+            return after[flexible_buses] - before[flexible_buses]
 
         target = np.concatenate(
             [
-                moved(previous.target_p, current.target_p),
-                moved(previous.target_q, current.target_q),
+                change(previous.target_p, current.target_p),
+                change(previous.target_q, current.target_q),
             ]
         )
         self.dual = float(np.max(np.abs(self._weight**2 * target), initial=0.0))
         if self.settings.balance == Balance.NONE:
             return False
         price = np.concatenate(
-            [moved(previous.price_p, current.price_p), moved(previous.price_q, current.price_q)]
+            [change(previous.price_p, current.price_p), change(previous.price_q, current.price_q)]
         )
         ratio = np.divide(price, self._weight, out=price, where=self._weight > 0.0)
         return self._rebalance(ratio, self._weight * target)
@@ -421,12 +427,12 @@ class Coordinator:
         """Accumulate the weighted movements of a step, and rebalance the penalties on schedule."""
         if self._offers in IntervalBalance.JUDGED:
             threshold = IntervalBalance.LEAST * float(np.max(np.abs(self.network.buy)))
-            moved = self._moved
+            movement = self._moved
             if self.settings.balance == Balance.BY_DAY:
-                moved = np.broadcast_to(moved.sum(axis=1, keepdims=True), moved.shape)
-            stiffer, softer = IntervalBalance.excess(*moved)
+                movement = np.broadcast_to(movement.sum(axis=1, keepdims=True), movement.shape)
+            price_excess, target_excess = IntervalBalance.excess(*movement)
             self._moved = np.zeros_like(self._moved)
-            return self._balance.change(stiffer > threshold, softer > threshold)
+            return self._balance.change(price_excess > threshold, target_excess > threshold)
         if not self._mixer.is_striding or self._offers > IntervalBalance.STRIDES_FROM:
             self._moved += [(price**2).sum(axis=0), (target**2).sum(axis=0)]
         return False
@@ -445,17 +451,20 @@ class Coordinator:
         """
         self._own_cost = own_cost
         target = self.result
-        members = self.members
-        residual_p = answer.demand_p - target.target_p[members]
-        residual_q = answer.demand_q - target.target_q[members]
+        flexible_buses = self.members
+        residual_p = answer.demand_p - target.target_p[flexible_buses]
+        residual_q = answer.demand_q - target.target_q[flexible_buses]
         if not self._has_reactive:
             residual_q = np.zeros_like(residual_q)
         self.primal = float(np.max(np.abs(np.concatenate([residual_p, residual_q])), initial=0.0))
-        count = len(members)
-        state = np.concatenate([self._state_p[members], self._state_q[members]])
-        moved = self._weight * np.concatenate([residual_p, residual_q]) * self.settings.relaxation
+        count = len(flexible_buses)
+        state = np.concatenate([self._state_p[flexible_buses], self._state_q[flexible_buses]])
+        step = self._weight * np.concatenate([residual_p, residual_q]) * self.settings.relaxation
         mixed = self._mixer.mix(
-            (self._weight * state).ravel(), moved.ravel(), is_plain=is_plain
+            (self._weight * state).ravel(), step.ravel(), is_plain=is_plain
         ).reshape(state.shape)
         unweighted = np.divide(mixed, self._weight, out=state.copy(), where=self._weight > 0.0)
-        self._state_p[members], self._state_q[members] = unweighted[:count], unweighted[count:]
+        self._state_p[flexible_buses], self._state_q[flexible_buses] = (
+            unweighted[:count],
+            unweighted[count:],
+        )

@@ -1,9 +1,10 @@
 """Floating-point operations whose results are bit-identical on every processor [sealed 2].
 
-Parties hold shares of the same polynomial only if their public matrices are equal. IEEE 754 fixes
-the results of ``+ - * /`` and of rounding, but processors and libraries differ in summation order,
-in fused multiply-add and in functions such as the cosine. Every value on which parties must agree
-is therefore computed here, element by element and with sums taken from left to right.
+The parties of a multi-party computation (MPC) hold consistent shares only if their public matrices
+are equal. IEEE 754 fixes the results of ``+ - * /`` and of rounding, but processors and libraries
+differ in summation order, in fused multiply-add and in functions such as the cosine. Every value on
+which parties must agree is therefore computed here, element by element and with sums taken from
+left to right.
 """
 
 import math
@@ -35,8 +36,10 @@ def matmul(left: Floats, right: Floats) -> Floats:
     """Multiply a matrix (row, inner) with another one (inner, column)."""
     out = np.zeros((len(left), right.shape[1]))
     for out_row, row in zip(out, left, strict=True):
-        used = np.flatnonzero(row)  # A network row is sparse, since it covers one of many feeders.
-        out_row[:] = added(row[used] * right[used].T)
+        nonzero = np.flatnonzero(
+            row
+        )  # A network row is sparse, since it covers one of many feeders.
+        out_row[:] = added(row[nonzero] * right[nonzero].T)
     return out
 
 
@@ -81,12 +84,12 @@ def power_of_two_above(value: float) -> float:
 
 def exponential(exponents: Floats) -> Floats:
     """Return the exponential of numbers between -700 and 700, accurate to 15 digits."""
-    halvings = np.rint(exponents / _LN2_HIGH)
-    rest = (exponents - halvings * _LN2_HIGH) - halvings * _LN2_LOW
-    total = np.ones_like(rest)
+    binary_exponents = np.rint(exponents / _LN2_HIGH)
+    remainder = (exponents - binary_exponents * _LN2_HIGH) - binary_exponents * _LN2_LOW
+    total = np.ones_like(remainder)
     for order in range(_TERMS, 0, -1):
-        total = 1.0 + total * rest / order
-    return np.asarray(np.ldexp(total, halvings.astype(np.int64)), np.float64)
+        total = 1.0 + total * remainder / order
+    return np.asarray(np.ldexp(total, binary_exponents.astype(np.int64)), np.float64)
 
 
 def logarithm(values: Floats) -> Floats:
@@ -116,7 +119,10 @@ def _round_cosine(value: float) -> float:
 
 
 INNER_RADIUS: Final = _round_cosine(math.cos(math.pi / POLYGON_SIDES))
-"""The distance of the rating polygon's sides from its centre, as a fraction of the rating."""
+"""The distance of the rating polygon's sides from its centre, as a fraction of the rating.
+
+The polygon approximates the circle that a branch's rating defines in the P-Q plane.
+"""
 
 SIDES: Final = tuple(
     (_round_cosine(math.cos(angle)), _round_cosine(math.sin(angle)))

@@ -1,8 +1,11 @@
-"""Integer decisions of devices: charge or discharge, on or off, minimum runs and grid rules.
+"""Integer decisions of devices: charge or discharge, on or off, and minimum run times.
 
 Coordination works on the convex relaxation of each site (:class:`veilgrid.grid.site.Site`). This
 module extracts the integer decisions, checks set-points against them, and fixes the decisions of a
 plan as bounds, within which the continuous variables can then be coordinated.
+
+An *exclusive pair* is two variables of which at most one may be positive, such as charging and
+discharging. A *conditional constraint* applies only while a variable is positive.
 """
 
 from collections.abc import Sequence
@@ -19,19 +22,23 @@ from veilgrid.qp.mixed_integer import ZERO_TOLERANCE, Choices, Conditions, MinRu
 
 def choices_of(sites: Sequence[Site], extra_count: int = 0) -> Choices:
     """Return the integer decisions of stacked sites and ``extra_count`` continuous variables."""
-    either, start = [np.zeros((0, 2), dtype=np.int64)], 0
+    exclusive_pairs, start = [np.zeros((0, 2), dtype=np.int64)], 0
     min_runs: list[MinRun] = []
     for site in sites:
-        count = site.interval_count
-        min_runs += [MinRun(start + a, start + a + count, length) for a, length in site.min_runs]
+        interval_count = site.interval_count
+        min_runs += [
+            MinRun(start + a, start + a + interval_count, length) for a, length in site.min_runs
+        ]
         intervals = start + np.arange(site.interval_count)
-        either += [np.column_stack([a + intervals, b + intervals]) for a, b in site.either]
+        exclusive_pairs += [np.column_stack([a + intervals, b + intervals]) for a, b in site.either]
         start += len(site.linear)
     zeros = np.zeros(extra_count)
-    least = [site.least if len(site.least) else np.zeros(len(site.linear)) for site in sites]
+    minimum_power = [
+        site.least if len(site.least) else np.zeros(len(site.linear)) for site in sites
+    ]
     return Choices(
-        np.concatenate(either),
-        np.concatenate([*least, zeros]),
+        np.concatenate(exclusive_pairs),
+        np.concatenate([*minimum_power, zeros]),
         np.concatenate([*(site.upper for site in sites), zeros + np.inf]),
         tuple(min_runs),
         _conditions_of(sites, extra_count),
@@ -41,31 +48,33 @@ def choices_of(sites: Sequence[Site], extra_count: int = 0) -> Choices:
 def _conditions_of(sites: Sequence[Site], extra_count: int) -> Conditions | None:
     """Return the conditional constraints of stacked sites, or ``None`` if there are none."""
     width = sum(len(site.linear) for site in sites) + extra_count
-    variables, matrices, tight, loose, start = [], [], [], [], 0
+    variables, matrices, tight_bounds, loose_bounds, start = [], [], [], [], 0
     for site in sites:
-        count = site.interval_count
+        interval_count = site.interval_count
         for variable, row, bound in site.conditions:
-            block = site.matrix[row : row + count].tocsr()
+            block = site.matrix[row : row + interval_count].tocsr()
             parts = (block.data, block.indices + start, block.indptr)
-            matrices.append(sparse.csr_matrix(parts, shape=(count, width)))
-            variables.append(start + variable + np.arange(count))
-            tight.append(bound)
-            loose.append(site.row_upper[row : row + count])
+            matrices.append(sparse.csr_matrix(parts, shape=(interval_count, width)))
+            variables.append(start + variable + np.arange(interval_count))
+            tight_bounds.append(bound)
+            loose_bounds.append(site.row_upper[row : row + interval_count])
         start += len(site.linear)
     if not variables:
         return None
     rows = sparse.vstack(matrices, format="csr")
-    return Conditions(np.concatenate(variables), rows, np.concatenate(tight), np.concatenate(loose))
+    return Conditions(
+        np.concatenate(variables), rows, np.concatenate(tight_bounds), np.concatenate(loose_bounds)
+    )
 
 
 def violates_decisions(site: Site, x: Floats) -> bool:
     """Return whether set-points violate one of the site's integer decisions."""
-    choices = choices_of([site])
+    decisions = choices_of([site])
     return bool(
-        choices.broken_pairs(x)
-        or choices.broken_steps(x)
-        or choices.broken_runs(x)
-        or choices.broken_conditions(x)
+        decisions.broken_pairs(x)
+        or decisions.broken_steps(x)
+        or decisions.broken_runs(x)
+        or decisions.broken_conditions(x)
     )
 
 
@@ -73,12 +82,14 @@ def violation(site: Site, x: Floats) -> float:
     """Return the largest violation of the site's integer decisions, in per-unit."""
     if not has_integer_decisions(site):
         return 0.0
-    choices = choices_of([site])
-    overlap = np.minimum(x[choices.either[:, 0]], x[choices.either[:, 1]])
-    between = np.where(choices.least > 0.0, np.minimum(x, choices.least - x), 0.0)
-    short = [choices.least[run.start] for run in choices.broken_runs(x)]
+    decisions = choices_of([site])
+    overlap = np.minimum(x[decisions.either[:, 0]], x[decisions.either[:, 1]])
+    below_minimum = np.where(decisions.least > 0.0, np.minimum(x, decisions.least - x), 0.0)
+    short_runs = [decisions.least[run.start] for run in decisions.broken_runs(x)]
     return float(
-        np.concatenate([overlap, between, short, choices.condition_excess(x)]).max(initial=0.0)
+        np.concatenate([overlap, below_minimum, short_runs, decisions.condition_excess(x)]).max(
+            initial=0.0
+        )
     )
 
 
@@ -102,22 +113,26 @@ def energy_value_bound(site: Site, price: Floats) -> Floats:
     Where an inverter, a fuse or an export limit clips generation, surplus energy is worthless, and
     a convex plan may waste it by charging and discharging at once.
     """
-    count = site.interval_count
+    interval_count = site.interval_count
 
     def is_clipped(groups: tuple[str, ...]) -> "np.typing.NDArray[np.bool_]":
-        x, first, clipped = site.lower.copy(), 0, np.zeros(count, dtype=bool)
+        x, first_row, clipped = site.lower.copy(), 0, np.zeros(interval_count, dtype=bool)
         for span in (span for span in site.spans if span.group in groups):
-            x[span.start : span.start + count] = site.upper[span.start : span.start + count]
+            x[span.start : span.start + interval_count] = site.upper[
+                span.start : span.start + interval_count
+            ]
         x = x * site.variables_of({span.device for span in site.spans if span.kind != "inverter"})
         activity = site.matrix @ x
         excess = np.maximum(activity - site.row_upper, site.row_lower - activity)
         for _, label, length in site.row_names:
             if label.startswith(("power of the inverter", "limit of phase")):
-                clipped |= (excess[first : first + length].reshape(-1, count) > 1e-12).any(axis=0)
+                clipped |= (
+                    excess[first_row : first_row + length].reshape(-1, interval_count) > 1e-12
+                ).any(axis=0)
             elif label == "net demand":
-                export_max = site.upper[(len(site.spans) + 1) * count :][:count]
+                export_max = site.upper[(len(site.spans) + 1) * interval_count :][:interval_count]
                 clipped |= -site.demand_p(x) > export_max + 1e-12
-            first += length
+            first_row += length
         return clipped
 
     if not site.either or not is_clipped(("p",)).any():
@@ -140,10 +155,10 @@ def find_profitable_cycling(site: Site, price: Floats) -> "np.typing.NDArray[np.
     """
     effective_price = np.asarray(price, dtype=np.float64)
     if any(names[:2] == ("contract", "net demand") for names in site.row_names):
-        first, count = len(site.spans) * site.interval_count, site.interval_count
+        first, interval_count = len(site.spans) * site.interval_count, site.interval_count
         import_cost, export_cost = (
-            site.linear[first : first + count],
-            site.linear[first + count :][:count],
+            site.linear[first : first + interval_count],
+            site.linear[first + interval_count :][:interval_count],
         )
         effective_price = effective_price + np.minimum(import_cost, -export_cost)
     forward, backward = choices_of([site]).either.T
@@ -165,21 +180,23 @@ def fix_site_decisions(site: Site, x: Floats, price: Floats) -> Site:
     """
     if not has_integer_decisions(site):
         return site
-    lower, upper, choices = site.lower.copy(), site.upper.copy(), choices_of([site])
-    forward, backward = choices.either.T
+    lower, upper, decisions = site.lower.copy(), site.upper.copy(), choices_of([site])
+    forward, backward = decisions.either.T
     is_fixed = find_profitable_cycling(site, price)
-    is_fixed[choices.broken_pairs(x)] = True
+    is_fixed[decisions.broken_pairs(x)] = True
     forward, backward = forward[is_fixed], backward[is_fixed]
     upper[np.where(x[forward] < x[backward], forward, backward)] = 0.0
-    runs = x > 0.5 * choices.least
-    upper[(choices.least > 0.0) & ~runs] = 0.0
-    lower = np.where((choices.least > 0.0) & runs, np.maximum(lower, choices.least), lower)
-    row_upper, count = site.row_upper.copy(), site.interval_count
+    is_running = x > 0.5 * decisions.least
+    upper[(decisions.least > 0.0) & ~is_running] = 0.0
+    lower = np.where(
+        (decisions.least > 0.0) & is_running, np.maximum(lower, decisions.least), lower
+    )
+    row_upper, interval_count = site.row_upper.copy(), site.interval_count
     for variable, row, bound in site.conditions:
-        power, rows = slice(variable, variable + count), slice(row, row + count)
+        power, rows = slice(variable, variable + interval_count), slice(row, row + interval_count)
         # If both options are feasible, the device stays available and the row is tightened.
         excess = site.matrix[rows] @ x - bound
-        is_allowed = (excess <= np.maximum(x[power], ZERO_TOLERANCE * choices.scale)) & (
+        is_allowed = (excess <= np.maximum(x[power], ZERO_TOLERANCE * decisions.scale)) & (
             upper[power] > 0.0
         )
         upper[power] = np.where(is_allowed, upper[power], 0.0)

@@ -1,8 +1,8 @@
 """The ADMM loop that the schemes share: send prices, solve subproblems, update, stop [model 4].
 
 The subproblem solver is a parameter. It can be the sites themselves, workers that solve masked
-problems, or a wrapper that records the traffic. :class:`Loop` calls no solver and only exposes the
-next request, so a coordinator that receives solutions as messages can run the same loop.
+problems, or a wrapper that records the traffic. :class:`AdmmLoop` calls no solver and only exposes
+the next request, so a coordinator that receives solutions as messages can run the same loop.
 """
 
 from collections.abc import Sequence
@@ -58,6 +58,7 @@ class SubproblemKind(StrEnum):
     TARIFF = "tariff"
     """The best response to the substation's tariff, used in the first iteration."""
     NEAR = "near"
+    """The ADMM subproblem, with a proximal term that pulls the net demand towards its target."""
     CHEAPEST = "cheapest"
     """The best response to the current prices, which bounds the optimality gap of the plan."""
 
@@ -79,9 +80,9 @@ class Loop:
     Attributes
     ----------
     question
-        The next request to the sites, or ``None`` once the run has ended.
+        The kind of subproblem that the sites solve next, or ``None`` once the run has ended.
     offer
-        The targets and prices of that request.
+        The targets and prices of that subproblem.
     result
         The network step whose targets and prices the sites responded to last.
     demand : two of (bus, interval)
@@ -121,20 +122,20 @@ class Loop:
 
     def take(self, answer: SiteAnswer, own_cost: float = 0.0) -> None:
         """Process the flexible sites' solutions. ``own_cost`` is their device cost, if known."""
-        coordinator, members = self.coordinator, self.coordinator.members
+        coordinator, flexible_buses = self.coordinator, self.coordinator.members
         self.iteration, self._own_cost = self.iteration + 1, own_cost
         self._is_first = self.question is SubproblemKind.TARIFF
         if self.question is SubproblemKind.TARIFF:
-            opening = replace(self.offer, target_p=answer.demand_p, target_q=answer.demand_q)
-            coordinator.start(opening)
+            initial = replace(self.offer, target_p=answer.demand_p, target_q=answer.demand_q)
+            coordinator.start(initial)
             self.offer = coordinator.offer()
         else:
             coordinator.take(answer, own_cost, is_plain=self.rule.is_close)
         self.result, self.dual = coordinator.result, coordinator.dual
-        residual = np.abs(answer.demand_p - self.result.target_p[members])
+        residual = np.abs(answer.demand_p - self.result.target_p[flexible_buses])
         self.primal = coordinator.primal if not self._is_first else float(residual.max(initial=0.0))
         demand_p, demand_q = (part.copy() for part in self.demand)
-        demand_p[members], demand_q[members] = answer.demand_p, answer.demand_q
+        demand_p[flexible_buses], demand_q[flexible_buses] = answer.demand_p, answer.demand_q
         self.demand = demand_p, demand_q
         if self.rule.is_promising(self.result, demand_p, demand_q, own_cost, coordinator.primal):
             self.question = SubproblemKind.CHEAPEST
@@ -144,8 +145,8 @@ class Loop:
     def check(self, site_gap: float) -> None:
         """Apply the stopping rule, given the sum of the sites' optimality gaps in currency."""
         gap = self.rule.network_gap(self.result, *self.demand) + site_gap
-        size = self.rule.scale(self.demand[0], self._own_cost)
-        if self.rule.is_met(gap / size, self.coordinator.primal):
+        reference_cost = self.rule.scale(self.demand[0], self._own_cost)
+        if self.rule.is_met(gap / reference_cost, self.coordinator.primal):
             self.status, self.question = RunStatus.CONVERGED, None
         else:
             self.go_on()
@@ -167,15 +168,17 @@ class Loop:
         ``demand_p`` and ``demand_q`` are as in the constructor, and include the forecasts of the
         removed sites.
         """
-        coordinator, offer = self.coordinator, self.offer
+        coordinator, iterate = self.coordinator, self.offer
         for bus in buses:
-            offer = offer.without(coordinator.members.index(bus))
+            iterate = iterate.without(coordinator.members.index(bus))
             coordinator = coordinator.without(bus)
-        rule = replace(self.rule, retry=Retry(), is_close=False)
-        opening = (
-            offer if coordinator.members and self.question is not SubproblemKind.TARIFF else None
+        stopping_rule = replace(self.rule, retry=Retry(), is_close=False)
+        initial = (
+            iterate if coordinator.members and self.question is not SubproblemKind.TARIFF else None
         )
-        remaining = Loop(coordinator, rule, demand_p, demand_q, opening=opening, last=self._last)
+        remaining = Loop(
+            coordinator, stopping_rule, demand_p, demand_q, opening=initial, last=self._last
+        )
         remaining.iteration = self.iteration
         return remaining
 
@@ -186,8 +189,8 @@ class Loop:
             return self.status is not RunStatus.CONVERGED
         if self.iteration not in FEASIBILITY_CHECKS:
             return False
-        highest = SUSPICIOUS_PRICE * float(np.max(np.abs(self.rule.buy)))
-        is_high = float(np.abs(self.result.price_p).max()) > highest
+        threshold = SUSPICIOUS_PRICE * float(np.max(np.abs(self.rule.buy)))
+        is_high = float(np.abs(self.result.price_p).max()) > threshold
         return is_high or bool(self.coordinator.network.unmet())
 
 
@@ -195,7 +198,7 @@ class Sites(Protocol):
     """A solver for the subproblems of the flexible sites."""
 
     def answer(self, question: SubproblemKind, offer: ExchangeState, iteration: int) -> SiteAnswer:
-        """Solve the subproblems for these targets and prices. Arrays are (member, interval)."""
+        """Solve the subproblems for targets and prices, each (flexible site, interval)."""
         ...
 
     def site_gap(self, offer: ExchangeState, iteration: int) -> float:
@@ -247,11 +250,11 @@ class LocalSites:
         zeros = np.zeros_like(offer.price_p)
         best = self._cheapest.answer(offer.price_p, offer.price_q, zeros, zeros)
         last = best if self._last is None else self._last
-        costs = [self._costs(answer, offer) for answer in (last, best)]
+        costs = [self._costs(solutions, offer) for solutions in (last, best)]
         return float(np.maximum(costs[0] - costs[1], 0.0).sum())
 
     def _costs(self, answer: SiteAnswer, offer: ExchangeState) -> Floats:
-        """Return each site's device cost plus its payment at these prices, (member,)."""
+        """Return each site's device cost plus its payment at these prices, (flexible site,)."""
         device_costs = [site.cost(x) for site, x in zip(self._sites, answer.setpoints, strict=True)]
         payments = offer.price_p * answer.demand_p + offer.price_q * answer.demand_q
         return np.asarray(np.array(device_costs) + payments.sum(axis=1))
@@ -321,30 +324,30 @@ def coordinate(
     settings
         The ADMM settings.
     start
-        The ``warm`` attribute of the previous day's outcome, used from the second iteration on.
-        With any other value, the run continues from the sites' responses to the tariff.
+        The ``warm`` attribute of the previous day's outcome, used from the second iteration
+        on. With any other value, the run continues from the sites' responses to the tariff.
     progress
         A callback for each iteration. An exception from it ends the run.
     """
     setpoints, history = list(day.load_only), list[Progress]()
-    checked, announced = list[int](), list[list[int]]()
+    gap_check_iterations, working_set_sizes = list[int](), list[list[int]]()
     violations: tuple[tuple[int, int, float], ...] = ()
-    last = start if isinstance(start, ExchangeState) else None
-    loop = _create_loop(day, limits, metric, settings, last, announced)
+    previous_day = start if isinstance(start, ExchangeState) else None
+    loop = _create_loop(day, limits, metric, settings, previous_day, working_set_sizes)
     try:
         while loop.question is not None:
             iteration = len(history) + 1
             if loop.question is SubproblemKind.CHEAPEST:
-                checked.append(len(history))
+                gap_check_iterations.append(len(history))
                 loop.check(sites.site_gap(loop.offer, iteration))
             else:
-                answer = sites.answer(loop.question, loop.offer, iteration)
-                for index, x in zip(day.flexible, answer.setpoints, strict=True):
+                solutions = sites.answer(loop.question, loop.offer, iteration)
+                for index, x in zip(day.flexible, solutions.setpoints, strict=True):
                     setpoints[index] = x
                 pairs = zip(day.sites, setpoints, strict=True)
-                own_cost = float(sum(site.cost(x) for site, x in pairs))
-                loop.take(answer, own_cost)
-                cost = own_cost + loop.rule.exchange_cost(loop.demand[0])
+                device_cost = float(sum(site.cost(x) for site, x in pairs))
+                loop.take(solutions, device_cost)
+                cost = device_cost + loop.rule.exchange_cost(loop.demand[0])
                 history.append(Progress(iteration, loop.primal, loop.dual, cost))
                 if progress is not None:
                     progress(history[-1])
@@ -366,7 +369,7 @@ def coordinate(
         violations=violations,
         warm=loop.offer,
     )
-    return CoordinationRun(outcome, checked, announced)
+    return CoordinationRun(outcome, gap_check_iterations, working_set_sizes)
 
 
 def _create_loop(
@@ -378,9 +381,12 @@ def _create_loop(
     announced: list[list[int]],
 ) -> Loop:
     coordinator = Coordinator(KnownDay.of(day), limits, metric, settings)
-    rule, fixed_demand = StopRule.of(day, limits, settings), day.demands(list(day.load_only))
+    stopping_rule, fixed_demand = (
+        StopRule.of(day, limits, settings),
+        day.demands(list(day.load_only)),
+    )
     coordinator.network.announced = announced
-    return Loop(coordinator, rule, *fixed_demand, last=last)
+    return Loop(coordinator, stopping_rule, *fixed_demand, last=last)
 
 
 def plan_exchange(
@@ -394,10 +400,10 @@ def plan_exchange(
 
     Parameters are those of :func:`coordinate`.
     """
-    metric = Metric.of(day, limits, settings.penalty, settings.evenness)
+    penalties = Metric.of(day, limits, settings.penalty, settings.evenness)
     with ThreadPoolExecutor() as pool:
-        sites = LocalSites(day, metric, pool)
-        run = coordinate(day, limits, metric, sites, settings, start, progress)
+        solver = LocalSites(day, penalties, pool)
+        run = coordinate(day, limits, penalties, solver, settings, start, progress)
     outcome = run.outcome
     message_count, byte_count = estimate_traffic(
         day,

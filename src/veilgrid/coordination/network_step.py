@@ -5,6 +5,9 @@ network constraints. The dual is a small box-constrained problem, in which the s
 lies between the selling and the buying tariff, and each shadow price between zero and an upper
 bound. Constraints enter the working set only when they are violated, and the step is linear on a
 fixed active set [model 4].
+
+Here ``z`` are the targets of the net demands, and ``w`` are the sites' *states*: net demand plus
+price divided by the ADMM penalty. A *row* is one constraint of :class:`Limits`.
 """
 
 from collections.abc import Sequence
@@ -151,7 +154,7 @@ class NetworkStep:
             The net demand plus the price divided by the penalty, or the net demand alone at an
             inflexible bus.
         """
-        self.announced.append([sum(len(rows.numbers) for rows in self._rows)])
+        self.announced.append([sum(len(working_set.numbers) for working_set in self._rows)])
         total, inverse_penalty = state_p.sum(axis=0), float(self.inverse_penalty_p.sum())
         if inverse_penalty > 0.0:
             price = np.clip(self.stiffness * total / inverse_penalty, self.sell, self.buy)
@@ -176,54 +179,61 @@ class NetworkStep:
         rent: Floats,
     ) -> None:
         """Compute the shadow prices interval by interval, adding violated constraints."""
-        for start, rows in enumerate(self._rows):
-            if rows.numbers:
-                self._solve_dual(start, state_p, state_q, price, price_p, price_q, rent)
+        for interval, working_set in enumerate(self._rows):
+            if working_set.numbers:
+                self._solve_dual(interval, state_p, state_q, price, price_p, price_q, rent)
         pending = np.arange(len(price), dtype=np.int64)
         while len(pending):
-            soft_p = self.inverse_penalty_p[:, np.newaxis] / self.stiffness[pending]
-            soft_q = self.inverse_penalty_q[:, np.newaxis] / self.stiffness[pending]
-            target_p = state_p[:, pending] - soft_p * price_p[:, pending]
-            target_q = state_q[:, pending] - soft_q * price_q[:, pending]
-            state = flows(self.limits.tree, target_p, target_q)
-            near = self.limits.near(state, self.inner, pending)
-            pending = pending[near]
-            excess = self.limits.excess(Flows(*(part[:, near] for part in state)), pending)
+            price_response_p = self.inverse_penalty_p[:, np.newaxis] / self.stiffness[pending]
+            price_response_q = self.inverse_penalty_q[:, np.newaxis] / self.stiffness[pending]
+            target_p = state_p[:, pending] - price_response_p * price_p[:, pending]
+            target_q = state_q[:, pending] - price_response_q * price_q[:, pending]
+            network_flows = flows(self.limits.tree, target_p, target_q)
+            is_candidate = self.limits.near(network_flows, self.inner, pending)
+            pending = pending[is_candidate]
+            excess = self.limits.excess(
+                Flows(*(part[:, is_candidate] for part in network_flows)), pending
+            )
             excess += self.inner
-            open_intervals = []
+            changed_intervals = []
             for position in np.flatnonzero(excess.max(axis=0) > EXCESS_TOLERANCE):
                 interval = int(pending[position])
                 if self._add_worst(interval, excess[:, position]):
                     self._solve_dual(interval, state_p, state_q, price, price_p, price_q, rent)
-                    open_intervals.append(interval)
-            pending = np.array(open_intervals, dtype=np.int64)
+                    changed_intervals.append(interval)
+            pending = np.array(changed_intervals, dtype=np.int64)
             if len(pending):
-                self.announced[-1].append(sum(len(rows.numbers) for rows in self._rows))
+                self.announced[-1].append(
+                    sum(len(working_set.numbers) for working_set in self._rows)
+                )
 
     def _add_worst(self, interval: int, excess: Floats) -> bool:
         """Add the most violated constraints to the working set, and return whether any was new."""
-        rows, bus_count = self._rows[interval], len(self.inverse_penalty_p)
+        working_set, bus_count = self._rows[interval], len(self.inverse_penalty_p)
         excess = excess.copy()
-        excess[rows.numbers] = -np.inf
+        excess[working_set.numbers] = -np.inf
         exceeded = np.flatnonzero(excess > EXCESS_TOLERANCE)
         worst = exceeded[np.argsort(-excess[exceeded], kind="stable")]
-        numbers = worst[: max(bus_count // BUSES_PER_ROW, 1)].tolist()
-        if not numbers:
+        row_indices = worst[: max(bus_count // BUSES_PER_ROW, 1)].tolist()
+        if not row_indices:
             return False
-        if not rows.numbers:
-            rows.active, rows.reactive = np.ones((1, bus_count)), np.zeros((1, bus_count))
-        active, reactive, bounds, scales = zip(*map(self.scaled_row, numbers), strict=True)
-        narrowings = [self.limits.narrowing(number, interval) for number in numbers]
-        rows.numbers += numbers
-        rows.active, rows.reactive = (
-            _append_rows(rows.active, active),
-            _append_rows(rows.reactive, reactive),
+        if not working_set.numbers:
+            working_set.active, working_set.reactive = (
+                np.ones((1, bus_count)),
+                np.zeros((1, bus_count)),
+            )
+        active, reactive, bounds, scales = zip(*map(self.scaled_row, row_indices), strict=True)
+        corrections = [self.limits.narrowing(row_index, interval) for row_index in row_indices]
+        working_set.numbers += row_indices
+        working_set.active, working_set.reactive = (
+            _append_rows(working_set.active, active),
+            _append_rows(working_set.reactive, reactive),
         )
-        rows.scales = np.append(rows.scales, scales)
-        rows.bounds = np.append(rows.bounds, bounds - np.divide(narrowings, scales))
-        rows.shadow_prices = np.append(rows.shadow_prices, np.zeros(len(numbers)))
-        rows.gram = _gram(rows.active, self.inverse_penalty_p)
-        rows.gram += _gram(rows.reactive, self.inverse_penalty_q)
+        working_set.scales = np.append(working_set.scales, scales)
+        working_set.bounds = np.append(working_set.bounds, bounds - np.divide(corrections, scales))
+        working_set.shadow_prices = np.append(working_set.shadow_prices, np.zeros(len(row_indices)))
+        working_set.gram = _gram(working_set.active, self.inverse_penalty_p)
+        working_set.gram += _gram(working_set.reactive, self.inverse_penalty_q)
         return True
 
     def scaled_row(self, number: int) -> tuple[Floats, Floats, float, float]:
@@ -246,27 +256,31 @@ class NetworkStep:
         rent: Floats,
     ) -> None:
         """Solve the dual problem of one interval on its working set."""
-        rows = self._rows[interval]
-        count = len(rows.numbers)
-        active, reactive, gram = rows.active, rows.reactive, rows.gram / self.stiffness[interval]
+        working_set = self._rows[interval]
+        count = len(working_set.numbers)
+        active, reactive, gram = (
+            working_set.active,
+            working_set.reactive,
+            working_set.gram / self.stiffness[interval],
+        )
         linear = active @ state_p[:, interval] + reactive @ state_q[:, interval]
-        linear[1:] -= rows.bounds - self.inner / rows.scales
+        linear[1:] -= working_set.bounds - self.inner / working_set.scales
         low = np.concatenate([[self.sell[interval]], np.zeros(count)])
         high = np.concatenate([[self.buy[interval]], np.full(count, self.shadow_price_max)])
-        start = np.clip(np.concatenate([[price[interval]], rows.shadow_prices]), low, high)
+        start = np.clip(np.concatenate([[price[interval]], working_set.shadow_prices]), low, high)
         dual = box_dual(gram, linear, low, high, start)
-        price[interval], rows.shadow_prices = dual[0], dual[1:]
+        price[interval], working_set.shadow_prices = dual[0], dual[1:]
         price_p[:, interval] = dual @ active
         price_q[:, interval] = dual @ reactive
-        rent[interval] = float(dual[1:] @ rows.bounds)
+        rent[interval] = float(dual[1:] @ working_set.bounds)
 
     def shadow_prices(self) -> list[tuple[int, int, float]]:
         """Return (row, interval, shadow price) for each binding constraint, in unscaled units."""
         return [
-            (number, interval, float(shadow_price / scale))
-            for interval, rows in enumerate(self._rows)
-            for number, shadow_price, scale in zip(
-                rows.numbers, rows.shadow_prices, rows.scales, strict=True
+            (row_index, interval, float(shadow_price / scale))
+            for interval, working_set in enumerate(self._rows)
+            for row_index, shadow_price, scale in zip(
+                working_set.numbers, working_set.shadow_prices, working_set.scales, strict=True
             )
             if shadow_price > 0.0
         ]
@@ -274,9 +288,11 @@ class NetworkStep:
     def unmet(self) -> list[tuple[int, int]]:
         """Return (row, interval) for each constraint whose shadow price is at its upper bound."""
         return [
-            (number, interval)
-            for interval, rows in enumerate(self._rows)
-            for number, shadow_price in zip(rows.numbers, rows.shadow_prices, strict=True)
+            (row_index, interval)
+            for interval, working_set in enumerate(self._rows)
+            for row_index, shadow_price in zip(
+                working_set.numbers, working_set.shadow_prices, strict=True
+            )
             if shadow_price >= self.shadow_price_max * (1.0 - 1e-9)
         ]
 
@@ -293,7 +309,7 @@ def _gram(matrix: Matrix, weights: Floats) -> Floats:
 
 
 def _box_dual(gram: Floats, linear: Floats, low: Floats, high: Floats, start: Floats) -> Floats:
-    """Minimise ``m'Gm/2 - push.m`` over ``low <= m <= high`` by an active-set method.
+    """Minimise ``m'Gm/2 - linear.m`` over ``low <= m <= high`` by an active-set method.
 
     Bounded-variable least squares on the normal equations [Stark and Parker 1995]: free the
     variable with the worst gradient, solve on the free ones, fix the first that meets its bound.
@@ -335,28 +351,28 @@ def _advance(
     ridge: float,
 ) -> bool:
     """Step towards the minimum over the free variables, and return whether one hit a bound."""
-    members = np.flatnonzero(is_free)
-    reduced = np.empty((len(members), len(members)))
-    right = np.empty(len(members))
-    for a, i in enumerate(members):
-        right[a] = linear[i]
+    free_indices = np.flatnonzero(is_free)
+    reduced = np.empty((len(free_indices), len(free_indices)))
+    right_side = np.empty(len(free_indices))
+    for a, i in enumerate(free_indices):
+        right_side[a] = linear[i]
         for j in range(len(linear)):
             if not is_free[j]:
-                right[a] -= gram[i, j] * value[j]
-        for b in range(len(members)):
-            reduced[a, b] = gram[i, members[b]]
+                right_side[a] -= gram[i, j] * value[j]
+        for b in range(len(free_indices)):
+            reduced[a, b] = gram[i, free_indices[b]]
         reduced[a, a] += ridge
-    goal = _cholesky_solve(reduced, right, ridge)
+    minimiser = _cholesky_solve(reduced, right_side, ridge)
     step, blocking, bound = 1.0, -1, 0.0
-    for a, i in enumerate(members):
-        end = min(max(goal[a], low[i]), high[i])
-        if end != goal[a]:
-            step_max = (end - value[i]) / (goal[a] - value[i])
+    for a, i in enumerate(free_indices):
+        clipped = min(max(minimiser[a], low[i]), high[i])
+        if clipped != minimiser[a]:
+            step_max = (clipped - value[i]) / (minimiser[a] - value[i])
             if step_max < step:
-                step, blocking, bound = step_max, int(i), end
-    for a, i in enumerate(members):
-        moved = value[i] + step * (goal[a] - value[i])
-        value[i] = min(max(moved, low[i]), high[i])
+                step, blocking, bound = step_max, int(i), clipped
+    for a, i in enumerate(free_indices):
+        updated = value[i] + step * (minimiser[a] - value[i])
+        value[i] = min(max(updated, low[i]), high[i])
     if blocking < 0:
         return False
     value[blocking] = bound
@@ -391,7 +407,7 @@ def _select_bound_variable(
     gram: Floats, linear: Floats, low: Floats, high: Floats, value: Floats, is_free: Mask
 ) -> int:
     """Return the bound variable whose release improves the objective most, or -1 if none does."""
-    worst, chosen = 0.0, -1
+    best_gain, chosen = 0.0, -1
     for i in range(len(linear)):
         if is_free[i] or low[i] == high[i]:
             continue
@@ -400,8 +416,8 @@ def _select_bound_variable(
             slope -= gram[i, j] * value[j]
             size += abs(gram[i, j] * value[j])
         gain = slope if value[i] <= low[i] else -slope
-        if gain > 1e-12 * size and gain > worst:
-            worst, chosen = gain, i
+        if gain > 1e-12 * size and gain > best_gain:
+            best_gain, chosen = gain, i
     return chosen
 
 

@@ -1,8 +1,8 @@
 """The optimality certificate of a plan: its feasibility and its duality gap [model 5].
 
 At any dual feasible prices, the Lagrangian (the minimum cost of each site plus that of the network)
-is a lower bound on the optimum. The cost of the balanced plan is an upper bound. Their difference
-is the gap, regardless of how the plan was computed.
+is a lower bound on the optimum. The cost of the plan, with the substation balancing the sites' net
+demands, is an upper bound. Their difference is the gap, regardless of how the plan was computed.
 """
 
 from concurrent.futures import ThreadPoolExecutor
@@ -32,7 +32,7 @@ DUAL_MAX = 1e-6
 GAP_MAX = 5e-4
 
 NEGLIGIBLE = 1e-6
-"""A site whose gap is below this fraction of the turnover needs no mixed-integer bound."""
+"""A site whose gap is below this fraction of the reference cost needs no mixed-integer bound."""
 
 SMALL = 800
 """If prices leave a gap, days with at most this many variables are solved as one mixed-integer
@@ -40,7 +40,7 @@ problem.
 """
 
 TURNOVER_MIN = 0.01
-"""The smallest turnover, in currency. Below it, differences vanish in the micro-units of money."""
+"""The smallest reference cost, in currency. Payments are rounded to millionths of a unit."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -54,15 +54,15 @@ class DayCertificate:
     dual : share of the highest tariff
         The violation of dual feasibility by the prices.
     gap
-        (cost - bound) / turnover.
+        (cost - bound) / :func:`reference_cost`.
     cost, bound : currency
-        The cost of the balanced plan, and a lower bound on the cost of any plan.
+        The cost of the plan, and a lower bound on the cost of any plan.
     choice_gap
         The largest part of ``gap`` that different integer decisions (charge or discharge, on or
         off) could close.
     price_gap
-        (cost - dual bound at the prices) / turnover, with the plan's integer decisions fixed, or
-        ``None`` if it equals ``gap``. On small days with integer decisions, a plan can be proved
+        (cost - dual bound at the prices) / reference cost, with the plan's integer decisions fixed,
+        or ``None`` if it equals ``gap``. On small days with integer decisions, a plan can be proved
         optimal without its prices.
     """
 
@@ -76,7 +76,7 @@ class DayCertificate:
 
     @property
     def is_accepted(self) -> bool:
-        """True if the residuals and the gap, excluding ``choice_gap``, are within tolerance.
+        """True if the residuals and the gap, excluding ``integer_gap``, are within tolerance.
 
         A NaN is never accepted.
         """
@@ -108,7 +108,7 @@ def bound_from_prices(
     ----------
     day, limits
         The day and its network limits.
-    setpoints : one (variable,) array a site
+    setpoints : one (variable,) array per site
         The plan.
     answer
         The best responses of the flexible sites to the prices of ``target``.
@@ -117,11 +117,11 @@ def bound_from_prices(
     """
     bound = lagrangian(day, answer, target.price_p, target.price_q) - float(target.rent.sum())
     cost = day.cost(setpoints)
-    ceiling = float(np.max(np.maximum(np.abs(day.buy), np.abs(day.sell)))) or 1.0
-    outside = np.maximum(target.price - day.buy, day.sell - target.price)
+    tariff_max = float(np.max(np.maximum(np.abs(day.buy), np.abs(day.sell)))) or 1.0
+    tariff_violation = np.maximum(target.price - day.buy, day.sell - target.price)
     return DayCertificate(
         primal=primal_violation(day, limits, setpoints),
-        dual=max(float(outside.max()), 0.0) / ceiling,
+        dual=max(float(tariff_violation.max()), 0.0) / tariff_max,
         gap=(cost - bound) / turnover(day, cost),
         cost=cost,
         bound=bound,
@@ -164,13 +164,13 @@ def solve_best_responses(day: Day, price_p: Floats, price_q: Floats) -> SiteAnsw
     The general QP solver is used, so that the certificate is independent of the specialised solver
     that produced the plan.
     """
-    members = list(day.flexible)
-    no_penalty = np.zeros(len(members))
-    zeros = np.zeros((len(members), day.interval_count))
+    flexible_buses = list(day.flexible)
+    no_penalty = np.zeros(len(flexible_buses))
+    zeros = np.zeros((len(flexible_buses), day.interval_count))
     with ThreadPoolExecutor() as pool:
-        sites = [day.sites[i] for i in members]
-        steps = SiteSteps(sites, no_penalty, no_penalty, pool, forms=[None] * len(sites))
-        return steps.answer(price_p[members], price_q[members], zeros, zeros)
+        sites = [day.sites[i] for i in flexible_buses]
+        solver = SiteSteps(sites, no_penalty, no_penalty, pool, forms=[None] * len(sites))
+        return solver.answer(price_p[flexible_buses], price_q[flexible_buses], zeros, zeros)
 
 
 class Certified(NamedTuple):
@@ -192,32 +192,34 @@ def certify(
     ----------
     day, limits
         The day and its network limits.
-    setpoints : one (variable,) array a site
+    setpoints : one (variable,) array per site
         The plan.
     price_p, price_q : (bus, interval), currency per per-unit and interval
         The final prices of the scheme.
     """
-    members = list(day.flexible)
+    flexible_buses = list(day.flexible)
     inverse_penalty = np.zeros(len(day.sites))
-    inverse_penalty[members] = 1.0 / max(float(np.mean(np.abs(day.buy))), 1e-9)
+    inverse_penalty[flexible_buses] = 1.0 / max(float(np.mean(np.abs(day.buy))), 1e-9)
     inverse_penalty_q = np.zeros_like(inverse_penalty) if limits.are_absent else inverse_penalty
-    highest = max(float(np.max(np.abs(day.buy))), float(np.max(np.abs(price_p))))
+    price_max = max(float(np.max(np.abs(day.buy))), float(np.max(np.abs(price_p))))
     step = NetworkStep(
         limits,
         day.buy,
         day.sell,
         inverse_penalty,
         inverse_penalty_q,
-        shadow_price_max=1e4 * highest,
+        shadow_price_max=1e4 * price_max,
     )
     demand_p, demand_q = day.demands(setpoints)
     target = step.project(
         demand_p + inverse_penalty[:, np.newaxis] * price_p,
         demand_q + inverse_penalty_q[:, np.newaxis] * price_q,
     )
-    answer = solve_best_responses(day, target.price_p, target.price_q)
-    certificate = bound_from_prices(day, limits, setpoints, answer, target)
-    return Certified(_with_choices(day, limits, setpoints, answer, target, certificate), target)
+    best_responses = solve_best_responses(day, target.price_p, target.price_q)
+    certificate = bound_from_prices(day, limits, setpoints, best_responses, target)
+    return Certified(
+        _with_choices(day, limits, setpoints, best_responses, target, certificate), target
+    )
 
 
 def _with_choices(
@@ -237,33 +239,33 @@ def _with_choices(
         for i, x in zip(day.flexible, answer.setpoints, strict=True)
         if violates_decisions(day.sites[i], x)
     )
-    bound, size = certificate.bound + integrality_cost, turnover(day, certificate.cost)
-    if (certificate.cost - bound) / size <= GAP_MAX or not any(
+    bound, denominator = certificate.bound + integrality_cost, turnover(day, certificate.cost)
+    if (certificate.cost - bound) / denominator <= GAP_MAX or not any(
         has_integer_decisions(site) for site in day.sites
     ):
-        return replace(certificate, bound=bound, gap=(certificate.cost - bound) / size)
+        return replace(certificate, bound=bound, gap=(certificate.cost - bound) / denominator)
     if sum(len(site.linear) for site in day.sites) <= SMALL:
-        whole = Central(day, limits, stack(list(day.sites)), [])
-        bound = max(bound, min(whole.mixed().bound, certificate.cost))
+        central_problem = Central(day, limits, stack(list(day.sites)), [])
+        bound = max(bound, min(central_problem.mixed().bound, certificate.cost))
     fixed_day = fix_day_decisions(day, setpoints, target.price_p)
     responses = solve_best_responses(fixed_day, target.price_p, target.price_q)
     fixed_bound = lagrangian(fixed_day, responses, target.price_p, target.price_q) - float(
         target.rent.sum()
     )
-    gap, integer_gap = (certificate.cost - bound) / size, (fixed_bound - bound) / size
+    gap, integer_gap = (certificate.cost - bound) / denominator, (fixed_bound - bound) / denominator
     return replace(
         certificate,
         bound=bound,
         gap=gap,
         choice_gap=min(max(integer_gap, 0.0), max(gap, 0.0)),
-        price_gap=(certificate.cost - fixed_bound) / size,
+        price_gap=(certificate.cost - fixed_bound) / denominator,
     )
 
 
 def _cost_at(site: Site, target: NetworkTarget, index: int, x: Floats) -> float:
     """Return the cost of a site's set-points, including payments at nodal prices, in currency."""
-    paid = target.price_p[index] @ site.demand_p(x) + target.price_q[index] @ site.demand_q(x)
-    return site.cost(x) + float(paid)
+    payment = target.price_p[index] @ site.demand_p(x) + target.price_q[index] @ site.demand_q(x)
+    return site.cost(x) + float(payment)
 
 
 def _least_cost(site: Site, target: NetworkTarget, index: int) -> float:
@@ -282,7 +284,7 @@ def certify_alone(day: Day, setpoints: list[Floats], price_p: Floats) -> DayCert
     ----------
     day
         The day that was planned.
-    setpoints : one (variable,) array a site
+    setpoints : one (variable,) array per site
         The stand-alone plans.
     price_p : (bus, interval), currency per per-unit and interval
         Each site's own marginal price, between the tariffs.
@@ -290,14 +292,14 @@ def certify_alone(day: Day, setpoints: list[Floats], price_p: Floats) -> DayCert
     price = np.clip(price_p, day.sell, day.buy)
     limits = Limits(tree=day.network.tree, squared_min=None, squared_max=None)
     zeros = np.zeros_like(price)
-    answer = solve_best_responses(day, price, zeros)
-    bound = lagrangian(day, answer, price, zeros)
+    best_responses = solve_best_responses(day, price, zeros)
+    bound = lagrangian(day, best_responses, price, zeros)
     costs = [
         site.cost(x) + day.exchange_cost(site.demand_p(x))
         for site, x in zip(day.sites, setpoints, strict=True)
     ]
     cost = sum(costs)
-    for index, x in zip(day.flexible, answer.setpoints, strict=True):
+    for index, x in zip(day.flexible, best_responses.setpoints, strict=True):
         site = day.sites[index]
         relaxed_cost = site.cost(x) + float(price[index] @ site.demand_p(x))
         if has_integer_decisions(site) and costs[index] - relaxed_cost > NEGLIGIBLE * turnover(

@@ -26,7 +26,8 @@ class Progress(NamedTuple):
     """The progress report of one iteration.
 
     ``primal`` and ``dual`` are the residuals, in per-unit and in currency per per-unit. ``cost`` is
-    the cost, in currency, of the balanced plan formed by the sites' current set-points.
+    the cost, in currency, of the sites' current set-points, with the substation balancing their net
+    demands.
     """
 
     iteration: int
@@ -65,7 +66,7 @@ class Coordination:
 
     Attributes
     ----------
-    setpoints : one (variable,) array a site, per-unit
+    setpoints : one (variable,) array per site, per-unit
     price_p, price_q : (bus, interval), currency per per-unit held for one interval
         The price that a site pays for an additional unit of net demand.
     rent : currency
@@ -86,6 +87,8 @@ class Coordination:
         this plan. ``limits`` is ``None`` if the given limits were used.
     record
         The ledger on which the day was recorded, still open; ``None`` for schemes without one.
+    warm
+        The final iterate, from which a later run of the same scheme can start.
     """
 
     status: RunStatus

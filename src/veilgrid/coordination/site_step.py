@@ -24,7 +24,7 @@ class SiteAnswer(NamedTuple):
 
     Attributes
     ----------
-    setpoints : one (variable,) array a site
+    setpoints : one (variable,) array per site
     demand_p, demand_q : (site, interval), per-unit
     """
 
@@ -56,12 +56,12 @@ class SiteStep:
         self._inject_q = sparse.block_diag([site.inject_q for site in sites], format="csr")
         self._load_p = np.array([site.load_p for site in sites])
         self._load_q = np.array([site.load_q for site in sites])
-        pull_p = sparse.diags(self.penalty_p.ravel())
-        pull_q = sparse.diags(self.penalty_q.ravel())
+        penalty_matrix_p = sparse.diags(self.penalty_p.ravel())
+        penalty_matrix_q = sparse.diags(self.penalty_q.ravel())
         quadratic = (
             self._program.quadratic
-            + self._inject_p.T @ pull_p @ self._inject_p
-            + self._inject_q.T @ pull_q @ self._inject_q
+            + self._inject_p.T @ penalty_matrix_p @ self._inject_p
+            + self._inject_q.T @ penalty_matrix_q @ self._inject_q
         )
         is_proximal = bool((penalty_p > 0.0).all())
         self._solver = RepeatedSolver(
@@ -86,12 +86,12 @@ class SiteStep:
         target_q: Floats | float = 0.0,
     ) -> SiteAnswer:
         """Solve all sites of the group once; arrays are (site, interval)."""
-        pull_p = price_p + self.penalty_p * (self._load_p - target_p)
-        pull_q = price_q + self.penalty_q * (self._load_q - target_q)
+        gradient_p = price_p + self.penalty_p * (self._load_p - target_p)
+        gradient_q = price_q + self.penalty_q * (self._load_q - target_q)
         linear = (
             self._program.linear
-            - self._inject_p.T @ pull_p.ravel()
-            - self._inject_q.T @ pull_q.ravel()
+            - self._inject_p.T @ gradient_p.ravel()
+            - self._inject_q.T @ gradient_q.ravel()
         )
         x = self._solver.solve(linear=linear).x
         x = np.clip(x, *self._bounds(len(x)))
@@ -118,7 +118,7 @@ class SiteSteps:
     pool
         The thread pool in which groups of sites are solved in parallel.
     forms
-        The storage form of each site, if already computed.
+        Each site's problem in the form that dynamic programming takes, if already computed.
     """
 
     GROUP_SIZE = 4
@@ -140,22 +140,24 @@ class SiteSteps:
     ) -> None:
         self._pool, self._sites = pool, sites
         self._forms = [form_of(site) for site in sites] if forms is None else forms
-        count = sites[0].interval_count if sites else 0
+        interval_count = sites[0].interval_count if sites else 0
         self._penalty_p, self._penalty_q = (
-            penalty if penalty.ndim == 2 else np.repeat(penalty[:, np.newaxis], count, axis=1)
+            penalty
+            if penalty.ndim == 2
+            else np.repeat(penalty[:, np.newaxis], interval_count, axis=1)
             for penalty in (penalty_p, penalty_q)
         )
-        fitting = [i for i, form in enumerate(self._forms) if form is not None]
+        storage_sites = [i for i, form in enumerate(self._forms) if form is not None]
         others = [i for i, form in enumerate(self._forms) if form is None]
         coupled = [i for i in others if not sites[i].is_separable]
         separable = [i for i in others if sites[i].is_separable]
         self._stores = [
-            (group, self._storage_step(group)) for group in _groups(fitting, self.STORES)
+            (group, self._storage_step(group)) for group in _groups(storage_sites, self.STORES)
         ]
         self._others = [
             (group, self._general_step(group))
-            for members in (coupled, separable)
-            for group in _groups(members, self.GROUP_SIZE)
+            for indices in (coupled, separable)
+            for group in _groups(indices, self.GROUP_SIZE)
         ]
         self._single: dict[int, SiteStep] = {}
 
@@ -168,8 +170,8 @@ class SiteSteps:
         return StorageStep(forms, self._penalty_p[group], self._penalty_q[group])
 
     def _general_step(self, group: list[int]) -> SiteStep:
-        members = [self._sites[i] for i in group]
-        return SiteStep(members, self._penalty_p[group], self._penalty_q[group])
+        sites = [self._sites[i] for i in group]
+        return SiteStep(sites, self._penalty_p[group], self._penalty_q[group])
 
     def answer(
         self, price_p: Floats, price_q: Floats, target_p: Floats, target_q: Floats
@@ -177,8 +179,8 @@ class SiteSteps:
         """Solve all sites; arrays are (site, interval)."""
         arguments = price_p, price_q, target_p, target_q
         jobs = [
-            (group, self._pool.submit(step.answer, *(part[group] for part in arguments)))
-            for group, step in self._others
+            (group, self._pool.submit(solver.answer, *(part[group] for part in arguments)))
+            for group, solver in self._others
         ]
         setpoints: list[Floats] = [np.zeros(0)] * len(self._sites)
         demand = np.zeros((2, *price_p.shape))
@@ -188,14 +190,14 @@ class SiteSteps:
             for index, x in zip(group, solution.setpoints, strict=True):
                 setpoints[index] = x
 
-        for group, step in self._stores:
-            solution = step.answer(*(part[group] for part in arguments))
+        for group, solver in self._stores:
+            solution = solver.answer(*(part[group] for part in arguments))
             store_solution(group, SiteAnswer(*solution[:3]))
             for index in np.array(group)[~solution.is_feasible].tolist():
                 if index not in self._single:
                     self._single[index] = self._general_step([index])
-                single = self._single[index].answer(*(part[[index]] for part in arguments))
-                store_solution([index], single)
+                fallback = self._single[index].answer(*(part[[index]] for part in arguments))
+                store_solution([index], fallback)
         for group, job in jobs:
             store_solution(group, job.result())
         return SiteAnswer(setpoints, demand[0], demand[1])

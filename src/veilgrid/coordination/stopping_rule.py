@@ -14,7 +14,7 @@ from veilgrid.grid.network import Floats
 
 @dataclass
 class Retry:
-    """The rule for when to request the sites' optimality gaps again after a failed check.
+    """The last failed check of the optimality gap, which determines when to check again.
 
     Attributes
     ----------
@@ -84,8 +84,8 @@ class StopRule:
 
         The sites contribute the rest.
         """
-        paid = float((target.price_p * demand_p).sum() + (target.price_q * demand_q).sum())
-        return self.exchange_cost(demand_p) - paid + float(target.rent.sum())
+        payments = float((target.price_p * demand_p).sum() + (target.price_q * demand_q).sum())
+        return self.exchange_cost(demand_p) - payments + float(target.rent.sum())
 
     def scale(self, demand_p: Floats, own_cost: float) -> float:
         """Return the denominator of relative gaps, in currency."""
@@ -101,13 +101,16 @@ class StopRule:
     ) -> bool:
         """Return whether the iterate is good enough to request the sites' optimality gaps."""
         if not self.limits.are_absent:
-            state = flows(self.limits.tree, demand_p, demand_q)
-            near = self.limits.near(state, 0.0)
-            excess = self.limits.excess(Flows(*(part[:, near] for part in state)), near)
+            network_flows = flows(self.limits.tree, demand_p, demand_q)
+            candidate_intervals = self.limits.near(network_flows, 0.0)
+            excess = self.limits.excess(
+                Flows(*(part[:, candidate_intervals] for part in network_flows)),
+                candidate_intervals,
+            )
             if float(excess.max(initial=0.0)) > self.settings.excess_max:
                 return False
-        gap_max, size = self.settings.gap_max, self.scale(demand_p, own_cost)
-        self._relative_network_gap = self.network_gap(target, demand_p, demand_q) / size
+        gap_max, denominator = self.settings.gap_max, self.scale(demand_p, own_cost)
+        self._relative_network_gap = self.network_gap(target, demand_p, demand_q) / denominator
         self._deviation = self._deviation_from_targets(target, demand_p, demand_q)
         is_small = self._relative_network_gap <= gap_max
         if is_small and self.is_close:

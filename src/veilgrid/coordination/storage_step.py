@@ -4,6 +4,10 @@ The storage device can be a battery, a car or flexible load with an energy requi
 pump with thermal storage. The site may also have generators and a contract with its own prices.
 :func:`form_of` determines whether a site qualifies. All other sites use the general QP solver
 (:mod:`veilgrid.coordination.site_step`).
+
+The *kernel* is the dynamic program in :mod:`veilgrid.coordination._storage_kernel`. A site's
+variables come in *groups*, one per device quantity with one variable per interval, and a
+:class:`Span` gives the position of a group.
 """
 
 from collections.abc import Sequence
@@ -50,11 +54,11 @@ class StoreForm:
     Attributes
     ----------
     stores
-        The kernel's parameters, (interval,) or, for producers, (producer, interval).
+        The kernel's parameters, (interval,) or (generator, interval).
     charge, discharge, energy, meter
         The start index of each group of variables, or -1 if the site has no such group.
     produce
-        The start indices of the producers' groups.
+        The start indices of the generators' groups.
     retention, inflow : (interval,)
         The fraction of the kernel's energy that remains after self-discharge, and the energy from
         the initial state and from inflows.
@@ -93,35 +97,40 @@ class _Store(NamedTuple):
 
 def form_of(site: Site) -> StoreForm | None:
     """Convert a site's problem for the storage kernel, or return ``None`` if impossible."""
-    count = site.interval_count
+    interval_count = site.interval_count
     storage_spans = [span for span in site.spans if span.kind not in PRODUCERS]
-    produce = tuple(span.start for span in site.spans if span.kind in PRODUCERS)
+    generation_starts = tuple(span.start for span in site.spans if span.kind in PRODUCERS)
     groups, reactive = {span.group for span in site.spans}, _reactive_share(site)
     if len({span.device for span in storage_spans}) > 1 or "q" in groups or reactive is None:
         return None
     if any(label not in SUPPORTED_ROWS for _, label, _ in site.row_names):
         return None
-    store = _store_of(site, storage_spans)
-    if store is None:
+    storage = _store_of(site, storage_spans)
+    if storage is None:
         return None
 
-    def part(values: Floats, start: int) -> Floats:
-        return values[start : start + count] if start >= 0 else np.zeros(count)
+    def group_slice(values: Floats, start: int) -> Floats:
+        return values[start : start + interval_count] if start >= 0 else np.zeros(interval_count)
 
-    def producer_slices(values: Floats) -> Floats:
-        return np.array([part(values, start) for start in produce]).reshape(-1, count)
+    def generator_slices(values: Floats) -> Floats:
+        return np.array([group_slice(values, start) for start in generation_starts]).reshape(
+            -1, interval_count
+        )
 
-    power_min, power_max = part(site.lower, store.charge), part(site.upper, store.charge)
-    if store.discharge >= 0:
-        if power_min.any() or part(site.lower, store.discharge).any():
+    power_min, power_max = (
+        group_slice(site.lower, storage.charge),
+        group_slice(site.upper, storage.charge),
+    )
+    if storage.discharge >= 0:
+        if power_min.any() or group_slice(site.lower, storage.discharge).any():
             return None
-        power_min = -part(site.upper, store.discharge)
-    produce_low, produce_high = producer_slices(site.lower), producer_slices(site.upper)
-    lowest = site.load_p - produce_high.sum(axis=0) + power_min
-    meter = _meter_of(site, lowest, site.load_p - produce_low.sum(axis=0) + power_max)
+        power_min = -group_slice(site.upper, storage.discharge)
+    generation_min, generation_max = generator_slices(site.lower), generator_slices(site.upper)
+    demand_min = site.load_p - generation_max.sum(axis=0) + power_min
+    meter = _meter_of(site, demand_min, site.load_p - generation_min.sum(axis=0) + power_max)
     if meter is None:
         return None
-    stores = Stores(
+    parameters = Stores(
         load=site.load_p,
         low=meter.low,
         high=meter.high,
@@ -129,31 +138,31 @@ def form_of(site: Site) -> StoreForm | None:
         export_cost=meter.export_cost,
         power_min=power_min,
         power_max=power_max,
-        charge_gain=store.charge_gain,
-        discharge_loss=store.discharge_loss,
-        charge_linear=part(site.linear, store.charge),
-        charge_quadratic=part(site.quadratic, store.charge),
-        discharge_linear=part(site.linear, store.discharge),
-        discharge_quadratic=part(site.quadratic, store.discharge),
-        floor=store.floor,
-        ceiling=store.ceiling,
-        produce_low=produce_low,
-        produce_high=produce_high,
-        produce_linear=producer_slices(site.linear),
-        produce_quadratic=producer_slices(site.quadratic),
+        charge_gain=storage.charge_gain,
+        discharge_loss=storage.discharge_loss,
+        charge_linear=group_slice(site.linear, storage.charge),
+        charge_quadratic=group_slice(site.quadratic, storage.charge),
+        discharge_linear=group_slice(site.linear, storage.discharge),
+        discharge_quadratic=group_slice(site.quadratic, storage.discharge),
+        floor=storage.floor,
+        ceiling=storage.ceiling,
+        produce_low=generation_min,
+        produce_high=generation_max,
+        produce_linear=generator_slices(site.linear),
+        produce_quadratic=generator_slices(site.quadratic),
     )
     return StoreForm(
         site=site,
-        stores=stores,
-        charge=store.charge,
-        discharge=store.discharge,
-        energy=store.energy,
+        stores=parameters,
+        charge=storage.charge,
+        discharge=storage.discharge,
+        energy=storage.energy,
         meter=meter.start,
-        produce=produce,
-        retention=store.retention,
-        inflow=store.inflow,
+        produce=generation_starts,
+        retention=storage.retention,
+        inflow=storage.inflow,
         reactive=reactive,
-        cycling_threshold=_cycling_threshold(stores),
+        cycling_threshold=_cycling_threshold(parameters),
     )
 
 
@@ -172,14 +181,20 @@ def _meter_of(site: Site, low: Floats, high: Floats) -> _Meter | None:
 
     ``low`` and ``high`` are the range of the devices, which is the only bound without a contract.
     """
-    count = site.interval_count
-    start = count * len(site.spans)
+    interval_count = site.interval_count
+    start = interval_count * len(site.spans)
     if len(site.linear) == start:
-        return _Meter(-1, low, high, np.zeros(count), np.zeros(count))
-    if len(site.linear) != start + 2 * count or site.lower[start:].any():
+        return _Meter(-1, low, high, np.zeros(interval_count), np.zeros(interval_count))
+    if len(site.linear) != start + 2 * interval_count or site.lower[start:].any():
         return None
-    import_cost, export_cost = site.linear[start : start + count], site.linear[start + count :]
-    import_max, export_max = site.upper[start : start + count], site.upper[start + count :]
+    import_cost, export_cost = (
+        site.linear[start : start + interval_count],
+        site.linear[start + interval_count :],
+    )
+    import_max, export_max = (
+        site.upper[start : start + interval_count],
+        site.upper[start + interval_count :],
+    )
     if ((import_cost + export_cost < 0.0) & (import_max > 0.0) & (export_max > 0.0)).any():
         return None
     return _Meter(start, -export_max, import_max, import_cost, export_cost)
@@ -192,59 +207,60 @@ def _reactive_share(site: Site) -> float | None:
         return 0.0
     if not np.array_equal(active.indices, reactive.indices):
         return None
-    share = reactive.data / active.data
-    return float(share[0]) if (share == share[0]).all() else None
+    ratio = reactive.data / active.data
+    return float(ratio[0]) if (ratio == ratio[0]).all() else None
 
 
 def _store_of(site: Site, spans: Sequence[Span]) -> _Store | None:
     """Return the storage that the spans describe, or ``None`` if the kernel does not support it."""
-    count = site.interval_count
-    zeros, full = np.zeros(count), np.ones(count)
-    unbounded = np.full(count, np.inf)
+    interval_count = site.interval_count
+    zeros, ones = np.zeros(interval_count), np.ones(interval_count)
+    unbounded = np.full(interval_count, np.inf)
     if not spans:
-        return _Store(-1, -1, -1, full, full, -unbounded, unbounded, full, zeros)
+        return _Store(-1, -1, -1, ones, ones, -unbounded, unbounded, ones, zeros)
     kind, start = spans[0].kind, {span.group: span.start for span in spans}
-    first = length = 0
+    first_row = length = 0
     for device, _, length in site.row_names:
         if device == spans[0].device:
             break
-        first += length
+        first_row += length
     if kind in WINDOWED:
         if length > 1:
             return None
         charge = spans[0].start
-        charge_gain = _coefficients(site, slice(first, first + 1), charge)
-        floor, ceiling = -unbounded, unbounded.copy()
-        floor[-1], ceiling[-1] = site.row_lower[first], site.row_upper[first]
-        if (charge_gain[site.upper[charge : charge + count] > 0.0] <= 0.0).any():
+        charge_gain = _coefficients(site, slice(first_row, first_row + 1), charge)
+        energy_min, energy_max = -unbounded, unbounded.copy()
+        energy_min[-1], energy_max[-1] = site.row_lower[first_row], site.row_upper[first_row]
+        if (charge_gain[site.upper[charge : charge + interval_count] > 0.0] <= 0.0).any():
             return None
         return _Store(
             charge,
             -1,
             -1,
             np.where(charge_gain > 0.0, charge_gain, 1.0),
-            full,
-            floor,
-            ceiling,
-            full,
+            ones,
+            energy_min,
+            energy_max,
+            ones,
             zeros,
         )
     if kind not in (Battery.kind, HeatPump.kind):
         return None
-    rows = slice(first, first + count)
+    rows = slice(first_row, first_row + interval_count)
     charge = start["charge"] if kind == Battery.kind else start["consumption"]
     discharge, energy = start.get("discharge", -1), start["energy"]
-    retention, inflow = np.ones(count), site.row_lower[rows].copy()
+    retention, inflow = np.ones(interval_count), site.row_lower[rows].copy()
     carry_over = -_coefficients(site, rows, energy, before=1)
-    for t in range(1, count):
+    for t in range(1, interval_count):
         retention[t] = retention[t - 1] * carry_over[t]
         inflow[t] += inflow[t - 1] * carry_over[t]
     if retention[-1] < RETENTION_MIN:
         return None
     charge_gain = -_coefficients(site, rows, charge) / retention
-    discharge_loss = _coefficients(site, rows, discharge) / retention if discharge >= 0 else full
+    discharge_loss = _coefficients(site, rows, discharge) / retention if discharge >= 0 else ones
     bounds = [
-        (part[energy : energy + count] - inflow) / retention for part in (site.lower, site.upper)
+        (part[energy : energy + interval_count] - inflow) / retention
+        for part in (site.lower, site.upper)
     ]
     return _Store(
         charge,
@@ -261,15 +277,15 @@ def _store_of(site: Site, spans: Sequence[Span]) -> _Store | None:
 
 def _coefficients(site: Site, rows: slice, start: int, before: int = 0) -> Floats:
     """Return a variable group's coefficients in one row per interval, or in a single row."""
-    count, matrix = site.interval_count, site.matrix
-    ends = matrix.indptr[start : start + count + 1]
+    interval_count, matrix = site.interval_count, site.matrix
+    ends = matrix.indptr[start : start + interval_count + 1]
     row_offsets = matrix.indices[ends[0] : ends[-1]] - rows.start
-    interval = np.repeat(np.arange(count), np.diff(ends))
+    interval = np.repeat(np.arange(interval_count), np.diff(ends))
     expected_rows = (
-        interval + before if rows.stop - rows.start == count else np.zeros_like(interval)
+        interval + before if rows.stop - rows.start == interval_count else np.zeros_like(interval)
     )
     is_match = (row_offsets == expected_rows) & (row_offsets < rows.stop - rows.start)
-    coefficients = np.zeros(count)
+    coefficients = np.zeros(interval_count)
     coefficients[interval[is_match] + before] = matrix.data[ends[0] : ends[-1]][is_match]
     return coefficients
 
@@ -289,7 +305,7 @@ class StoreAnswer(NamedTuple):
 
     Attributes
     ----------
-    setpoints : one (variable,) array a site
+    setpoints : one (variable,) array per site
     demand_p, demand_q : (site, interval), per-unit
     is_feasible : (site,)
         False where the kernel found no valid solution.
@@ -317,13 +333,13 @@ class StorageStep:
         self._reactive = np.array([form.reactive for form in forms])[:, np.newaxis]
         self._load_q = np.array([form.site.load_q for form in forms])
         self._cycling_threshold = np.array([form.cycling_threshold for form in forms])
-        producer_count = max(len(form.produce) for form in forms)
-        count = penalty_p.shape[1]
+        generator_count = max(len(form.produce) for form in forms)
+        interval_count = penalty_p.shape[1]
 
         def stack_padded(parts: Sequence[Floats]) -> Floats:
             if parts[0].ndim == 1:
                 return np.array(parts)
-            zeros = np.zeros((producer_count, count))
+            zeros = np.zeros((generator_count, interval_count))
             return np.array([np.concatenate([part, zeros[len(part) :]]) for part in parts])
 
         self._stores = Stores(
@@ -334,53 +350,60 @@ class StorageStep:
         self, price_p: Floats, price_q: Floats, target_p: Floats, target_q: Floats
     ) -> StoreAnswer:
         """Solve the subproblems of all sites. Arrays are (site, interval)."""
-        stores, share = self._stores, self._reactive
-        # Reactive power is proportional to active power, so its price and penalty are folded in.
-        level = self._load_q - share * stores.load
-        price = price_p + share * price_q
-        penalty = self._penalty_p + share**2 * self._penalty_q
-        pull = self._penalty_p * target_p + share * self._penalty_q * (target_q - level)
-        power_range = np.maximum((stores.high - stores.low).max(axis=1, keepdims=True), 1e-9)
-        highest = np.abs(price).max(axis=1, keepdims=True)
-        penalty_min = SLOPE * np.maximum(highest, 1e-9) / power_range
+        parameters, ratio = self._stores, self._reactive
+        # Reactive power is proportional to active power, so its price and penalty are added to
+        # those of active power.
+        reactive_offset = self._load_q - ratio * parameters.load
+        price = price_p + ratio * price_q
+        penalty = self._penalty_p + ratio**2 * self._penalty_q
+        weighted_target = self._penalty_p * target_p + ratio * self._penalty_q * (
+            target_q - reactive_offset
+        )
+        power_range = np.maximum(
+            (parameters.high - parameters.low).max(axis=1, keepdims=True), 1e-9
+        )
+        price_max = np.abs(price).max(axis=1, keepdims=True)
+        penalty_min = SLOPE * np.maximum(price_max, 1e-9) / power_range
         is_proximal = penalty > 0.0
-        target = np.where(is_proximal, pull / np.where(is_proximal, penalty, 1.0), stores.load)
+        target = np.where(
+            is_proximal, weighted_target / np.where(is_proximal, penalty, 1.0), parameters.load
+        )
         penalty = np.maximum(penalty, penalty_min)
         # Generation is a difference of values divided by this term, so it must not be too small.
         quadratic = np.maximum(
-            stores.produce_quadratic, np.maximum(SLOPE * penalty, penalty_min)[:, np.newaxis]
+            parameters.produce_quadratic, np.maximum(SLOPE * penalty, penalty_min)[:, np.newaxis]
         )
-        power, value, is_feasible = solve_storage(
-            stores._replace(produce_quadratic=quadratic), price, penalty, target
+        power, power_value, is_feasible = solve_storage(
+            parameters._replace(produce_quadratic=quadratic), price, penalty, target
         )
-        is_feasible &= (value >= self._cycling_threshold - 1e-9 * highest).all(axis=1)
-        generation = (value[:, np.newaxis] - stores.produce_linear) / quadratic
-        generation = np.clip(generation, stores.produce_low, stores.produce_high)
-        demand = stores.load + power - generation.sum(axis=1)
+        is_feasible &= (power_value >= self._cycling_threshold - 1e-9 * price_max).all(axis=1)
+        generation = (power_value[:, np.newaxis] - parameters.produce_linear) / quadratic
+        generation = np.clip(generation, parameters.produce_low, parameters.produce_high)
+        demand = parameters.load + power - generation.sum(axis=1)
         energy = np.cumsum(
-            np.where(power > 0.0, stores.charge_gain, stores.discharge_loss) * power, axis=1
+            np.where(power > 0.0, parameters.charge_gain, parameters.discharge_loss) * power, axis=1
         )
         setpoints = [
             _setpoints(form, *parts)
             for form, *parts in zip(self._forms, power, energy, generation, demand, strict=True)
         ]
-        return StoreAnswer(setpoints, demand, level + share * demand, is_feasible)
+        return StoreAnswer(setpoints, demand, reactive_offset + ratio * demand, is_feasible)
 
 
 def _setpoints(
     form: StoreForm, power: Floats, energy: Floats, generation: Floats, demand: Floats
 ) -> Floats:
     """Assemble a solution into the site's vector of variables, (variable,)."""
-    count, x = len(power), np.zeros(len(form.site.linear))
+    interval_count, x = len(power), np.zeros(len(form.site.linear))
     if form.charge >= 0:
-        x[form.charge : form.charge + count] = np.maximum(power, 0.0)
+        x[form.charge : form.charge + interval_count] = np.maximum(power, 0.0)
     if form.discharge >= 0:
-        x[form.discharge : form.discharge + count] = np.maximum(-power, 0.0)
+        x[form.discharge : form.discharge + interval_count] = np.maximum(-power, 0.0)
     if form.energy >= 0:
-        x[form.energy : form.energy + count] = form.inflow + form.retention * energy
+        x[form.energy : form.energy + interval_count] = form.inflow + form.retention * energy
     for start, values in zip(form.produce, generation, strict=False):
-        x[start : start + count] = values
+        x[start : start + interval_count] = values
     if form.meter >= 0:
-        x[form.meter : form.meter + count] = np.maximum(demand, 0.0)
-        x[form.meter + count : form.meter + 2 * count] = np.maximum(-demand, 0.0)
+        x[form.meter : form.meter + interval_count] = np.maximum(demand, 0.0)
+        x[form.meter + interval_count : form.meter + 2 * interval_count] = np.maximum(-demand, 0.0)
     return np.minimum(np.maximum(x, form.site.lower), form.site.upper)

@@ -1,1 +1,1 @@
-"""Numerical kernels on arrays: quadratic programs, their solution and their certificate."""
+"""Solvers for quadratic and mixed-integer programs, and certificates of their solutions."""

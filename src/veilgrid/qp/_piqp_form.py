@@ -54,26 +54,26 @@ class BoxedForm:
     """
 
     def __init__(self, problem: QuadraticProgram, tolerance: float, count_max: int | None) -> None:
-        self._kinds = kinds = BoundPattern.of(problem)
+        self._kinds = pattern = BoundPattern.of(problem)
         self._matrix = matrix = sparse.csr_matrix(problem.matrix)
         matrix.sum_duplicates()
         matrix.eliminate_zeros()
-        box, factor = _singleton_rows(matrix, kinds)
-        has_box = box >= 0
-        is_fixed = np.zeros(len(box), dtype=bool)
-        is_fixed[has_box] = kinds.equal[box[has_box]]
+        bound_rows, coefficients = _singleton_rows(matrix, pattern)
+        has_bound_row = bound_rows >= 0
+        is_fixed = np.zeros(len(bound_rows), dtype=bool)
+        is_fixed[has_bound_row] = pattern.equal[bound_rows[has_bound_row]]
         self._fixed, self._free = np.flatnonzero(is_fixed), np.flatnonzero(~is_fixed)
-        self._fixed_box, self._fixed_factor = box[is_fixed], factor[is_fixed]
-        self._is_boxed = has_box[self._free]
-        boxed = self._free[self._is_boxed]
-        self._box, self._factor = box[boxed], factor[boxed]
-        is_row = kinds.has_lower | kinds.has_upper
-        is_row[box[has_box]] = False
-        inner = matrix[:, self._free]
-        has_entry = np.diff(inner.indptr) > 0
-        self._constant = np.flatnonzero(is_row & ~has_entry)
-        self._equal = np.flatnonzero(is_row & has_entry & kinds.equal)
-        self._inequalities = np.flatnonzero(is_row & has_entry & ~kinds.equal)
+        self._fixed_box, self._fixed_factor = bound_rows[is_fixed], coefficients[is_fixed]
+        self._is_boxed = has_bound_row[self._free]
+        bounded = self._free[self._is_boxed]
+        self._box, self._factor = bound_rows[bounded], coefficients[bounded]
+        is_constraint = pattern.has_lower | pattern.has_upper
+        is_constraint[bound_rows[has_bound_row]] = False
+        free_columns = matrix[:, self._free]
+        has_entry = np.diff(free_columns.indptr) > 0
+        self._constant = np.flatnonzero(is_constraint & ~has_entry)
+        self._equal = np.flatnonzero(is_constraint & has_entry & pattern.equal)
+        self._inequalities = np.flatnonzero(is_constraint & has_entry & ~pattern.equal)
         quadratic = sparse.csr_matrix(problem.quadratic)
         self._tolerance = tolerance
         self._fixed_hessian = quadratic[:, self._fixed]
@@ -85,11 +85,11 @@ class BoxedForm:
         if not len(self._free):
             return
         if len(self._inequalities):
-            bounds["G"] = sparse.csc_matrix(inner[self._inequalities])
+            bounds["G"] = sparse.csc_matrix(free_columns[self._inequalities])
         self._solver.setup(
             sparse.csc_matrix(quadratic[self._free][:, self._free]),
             (problem.linear + self._fixed_gradient)[self._free],
-            sparse.csc_matrix(inner[self._equal]),
+            sparse.csc_matrix(free_columns[self._equal]),
             **bounds,
         )
 
@@ -103,13 +103,13 @@ class BoxedForm:
             (lower[self._constant] > self._tolerance).any()
             or (upper[self._constant] < -self._tolerance).any()
         )
-        ends = np.full((2, len(self._free)), [[-np.inf], [np.inf]])
-        ends[0, self._is_boxed] = problem.lower[self._box] / self._factor
-        ends[1, self._is_boxed] = problem.upper[self._box] / self._factor
+        variable_bounds = np.full((2, len(self._free)), [[-np.inf], [np.inf]])
+        variable_bounds[0, self._is_boxed] = problem.lower[self._box] / self._factor
+        variable_bounds[1, self._is_boxed] = problem.upper[self._box] / self._factor
         bounds: dict[str, object] = {
             "b": lower[self._equal],
-            "x_l": ends.min(axis=0),
-            "x_u": ends.max(axis=0),
+            "x_l": variable_bounds.min(axis=0),
+            "x_u": variable_bounds.max(axis=0),
         }
         if len(self._inequalities):
             bounds |= {"h_l": lower[self._inequalities], "h_u": upper[self._inequalities]}
@@ -117,15 +117,15 @@ class BoxedForm:
 
     def fits(self, problem: QuadraticProgram) -> bool:
         """Return whether the bounds still have the pattern that the form was prepared for."""
-        former = self._bounded
-        is_same = problem.lower is former.lower and problem.upper is former.upper
+        previous = self._bounded
+        is_same = problem.lower is previous.lower and problem.upper is previous.upper
         return is_same or self._kinds.matches(problem)
 
     def solve(self, problem: QuadraticProgram) -> Solution | None:
         """Solve the problem, or return ``None`` if PIQP fails for any reason."""
         changes: dict[str, object] = {}
-        former = self._bounded
-        if problem.lower is not former.lower or problem.upper is not former.upper:
+        previous = self._bounded
+        if problem.lower is not previous.lower or problem.upper is not previous.upper:
             changes, self._bounded = self._bounds(problem), problem
         if self._is_infeasible:
             return None
@@ -163,12 +163,12 @@ def _singleton_rows(matrix: sparse.csr_matrix, kinds: BoundPattern) -> tuple[Int
     """Return each variable's last singleton row (-1 if none) and its coefficient there."""
     count = np.diff(matrix.indptr)
     rows = np.flatnonzero((count == 1) & (kinds.has_lower | kinds.has_upper))
-    places = matrix.indptr[rows]
-    box = np.full(matrix.shape[1], -1, dtype=np.int64)
-    factor = np.ones(matrix.shape[1])
-    box[matrix.indices[places]] = rows
-    factor[matrix.indices[places]] = matrix.data[places]
-    return box, factor
+    positions = matrix.indptr[rows]
+    bound_rows = np.full(matrix.shape[1], -1, dtype=np.int64)
+    coefficients = np.ones(matrix.shape[1])
+    bound_rows[matrix.indices[positions]] = rows
+    coefficients[matrix.indices[positions]] = matrix.data[positions]
+    return bound_rows, coefficients
 
 
 def _solver(tolerance: float, count_max: int | None) -> "piqp.SparseSolver":

@@ -60,14 +60,17 @@ def solve_elastic(problem: QuadraticProgram, soft: Floats, tolerance: float = 1e
     )
     extended = sparse.csr_matrix(sparse.hstack([problem.matrix, -selector, selector]))
     cost = np.concatenate([np.zeros(columns), soft[soft_rows], soft[soft_rows]])
-    equal = problem.lower == problem.upper
-    above, below = ~equal & np.isfinite(problem.upper), ~equal & np.isfinite(problem.lower)
+    is_equality = problem.lower == problem.upper
+    has_upper, has_lower = (
+        ~is_equality & np.isfinite(problem.upper),
+        ~is_equality & np.isfinite(problem.lower),
+    )
     result = optimize.linprog(
         cost,
-        A_ub=sparse.vstack([extended[above], -extended[below]]),
-        b_ub=np.concatenate([problem.upper[above], -problem.lower[below]]),
-        A_eq=extended[equal],
-        b_eq=problem.upper[equal],
+        A_ub=sparse.vstack([extended[has_upper], -extended[has_lower]]),
+        b_ub=np.concatenate([problem.upper[has_upper], -problem.lower[has_lower]]),
+        A_eq=extended[is_equality],
+        b_eq=problem.upper[is_equality],
         bounds=[(None, None)] * columns + [(0.0, None)] * (2 * len(soft_rows)),
         method="highs",
     )
@@ -76,7 +79,7 @@ def solve_elastic(problem: QuadraticProgram, soft: Floats, tolerance: float = 1e
         return Elastic(violation, np.zeros(0), is_hard_infeasible=True)
     if result.status != 0:
         raise SolverFailed("highs", str(result.message))
-    up, down = np.split(result.x[columns:], 2)
-    violation[soft_rows] = up - down
+    upper_slack, lower_slack = np.split(result.x[columns:], 2)
+    violation[soft_rows] = upper_slack - lower_slack
     violation[np.abs(violation) <= tolerance] = 0.0
     return Elastic(violation, result.x[:columns], is_hard_infeasible=False)

@@ -32,9 +32,10 @@ TANGENT_TOLERANCE: Final = 1e-7
 
 
 class MinRun(NamedTuple):
-    """Consecutive variables ``x[start:stop]`` whose runs above zero are ``length`` or longer.
+    """Consecutive variables ``x[start:stop]`` with a minimum run time of ``length``.
 
-    Each of these variables is semi-continuous.
+    Each of these variables is semi-continuous: it is either zero (off) or at least its minimum
+    (on).
     """
 
     start: int
@@ -83,28 +84,28 @@ class Choices(NamedTuple):
     @property
     def scale(self) -> float:
         """The largest upper bound of a variable with an integer decision."""
-        chosen = np.append(self.upper[self.either.ravel()], self.upper[self.least > 0.0])
-        return float(chosen.max(initial=0.0)) or 1.0
+        upper_bounds = np.append(self.upper[self.either.ravel()], self.upper[self.least > 0.0])
+        return float(upper_bounds.max(initial=0.0)) or 1.0
 
     def broken_pairs(self, x: Floats) -> list[int]:
         """Return the pairs that are both above zero in ``x``."""
-        both = np.minimum(x[self.either[:, 0]], x[self.either[:, 1]])
-        return np.flatnonzero(both > ZERO_TOLERANCE * self.scale).tolist()
+        overlap = np.minimum(x[self.either[:, 0]], x[self.either[:, 1]])
+        return np.flatnonzero(overlap > ZERO_TOLERANCE * self.scale).tolist()
 
     def broken_steps(self, x: Floats) -> list[int]:
         """Return the semi-continuous variables that lie between zero and their minimum in ``x``."""
-        slack = ZERO_TOLERANCE * self.scale
-        return np.flatnonzero((x > slack) & (x < self.least - slack)).tolist()
+        tolerance = ZERO_TOLERANCE * self.scale
+        return np.flatnonzero((x > tolerance) & (x < self.least - tolerance)).tolist()
 
     def broken_runs(self, x: Floats) -> list[MinRun]:
         """Return the minimum run times that ``x`` violates."""
-        broken = []
+        violated = []
         for run in self.min_runs:
             is_on = x[run.start : run.stop] > 0.5 * self.least[run.start : run.stop]
             switches = np.flatnonzero(np.diff(is_on, prepend=False, append=False))
             if (switches[1::2] - switches[::2] < run.length).any():
-                broken.append(run)
-        return broken
+                violated.append(run)
+        return violated
 
     def condition_excess(self, x: Floats) -> Floats:
         """Return the violation of each condition by ``x``, which is <= 0 where it holds."""
@@ -152,10 +153,10 @@ class _Relaxation:
         self.curvature = self.program.quadratic.diagonal()
         self.curved = np.flatnonzero(self.curvature > 0.0)
         for variable in self.curved.tolist():
-            highest = float(self.choices.upper[variable])
-            ends = highest if np.isfinite(highest) else 0.0
+            upper_bound = float(self.choices.upper[variable])
+            tangent_range = upper_bound if np.isfinite(upper_bound) else 0.0
             self.tangents += [
-                (variable, value) for value in sorted({t * ends for t in INITIAL_TANGENTS})
+                (variable, value) for value in sorted({t * tangent_range for t in INITIAL_TANGENTS})
             ]
 
     def solve(self) -> tuple[Floats, float, float]:
@@ -163,12 +164,12 @@ class _Relaxation:
         scale, width = self.choices.scale, len(self.program.linear)
         binaries = len(self.pairs) + len(self.steps) + len(self.conditions)
         linear = self.program.linear * scale
-        unit = float(np.abs(linear).max(initial=0.0)) or 1.0
-        cost = np.concatenate([linear / unit, np.ones(len(self.curved)), np.zeros(binaries)])
-        solution = solve_milp(cost, *self._rows(scale, unit), binaries)
+        cost_unit = float(np.abs(linear).max(initial=0.0)) or 1.0
+        cost = np.concatenate([linear / cost_unit, np.ones(len(self.curved)), np.zeros(binaries)])
+        solution = solve_milp(cost, *self._rows(scale, cost_unit), binaries)
         if solution is None:
             return np.zeros(0), np.inf, np.inf
-        return solution.x[:width] * scale, solution.cost * unit, solution.bound * unit
+        return solution.x[:width] * scale, solution.cost * cost_unit, solution.bound * cost_unit
 
     def _rows(self, scale: float, unit: float) -> tuple[sparse.csc_matrix, Floats, Floats]:
         """Return all rows; variables are in units of ``scale``, costs in units of ``unit``."""
@@ -176,7 +177,7 @@ class _Relaxation:
             len(self.program.linear),
             {v: k for k, v in enumerate(self.curved.tolist())},
         )
-        least, upper = self.choices.least / scale, self.choices.upper / scale
+        minimum, upper = self.choices.least / scale, self.choices.upper / scale
         entries: list[tuple[int, int, float]] = []
         bounds: list[float] = []
         for variable, value in self.tangents:
@@ -194,14 +195,14 @@ class _Relaxation:
             ]
             bounds += [0.0, upper[backward]]
             binary += 1
-        switch = {variable: binary + k for k, variable in enumerate(self.steps)}
-        for terms in (terms for run in self.min_runs for terms in _run_rows(run, switch)):
+        binary_of = {variable: binary + k for k, variable in enumerate(self.steps)}
+        for terms in (terms for run in self.min_runs for terms in _run_rows(run, binary_of)):
             entries += [(len(bounds), column, factor) for column, factor in terms]
             bounds.append(0.0)
         for variable in self.steps:
             entries += [(len(bounds), variable, 1.0), (len(bounds), binary, -upper[variable])]
             entries += [(len(bounds) + 1, variable, -1.0)]
-            entries += [(len(bounds) + 1, binary, least[variable])]
+            entries += [(len(bounds) + 1, binary, minimum[variable])]
             bounds += [0.0, 0.0]
             binary += 1
         for terms, bound in self._condition_rows(binary, scale):
@@ -219,7 +220,7 @@ class _Relaxation:
         )
 
     def _condition_rows(self, first: int, scale: float) -> Iterator[tuple[Terms, float]]:
-        """Yield two rows with their upper bounds for each condition; binaries begin at first."""
+        """Yield two rows with their upper bounds for each condition; binaries are consecutive."""
         if self.choices.conditions is None:
             return
         variables, rows, tight, loose = self.choices.conditions
@@ -231,12 +232,12 @@ class _Relaxation:
 
     def add_every_choice(self) -> None:
         """Give every decision a binary variable, so that the next solution is feasible."""
-        choices = self.choices
-        self.pairs = list(range(len(choices.either)))
-        self.steps = np.flatnonzero((choices.least > 0.0) & (choices.upper > 0.0)).tolist()
-        self.min_runs = list(choices.min_runs)
-        if choices.conditions is not None:
-            self.conditions = list(range(len(choices.conditions.variables)))
+        decisions = self.choices
+        self.pairs = list(range(len(decisions.either)))
+        self.steps = np.flatnonzero((decisions.least > 0.0) & (decisions.upper > 0.0)).tolist()
+        self.min_runs = list(decisions.min_runs)
+        if decisions.conditions is not None:
+            self.conditions = list(range(len(decisions.conditions.variables)))
 
     def refine(self, x: Floats, cost: float) -> bool:
         """Add the tangents and binaries that ``x`` calls for, and return whether there were any."""
@@ -253,13 +254,13 @@ class _Relaxation:
         pairs = sorted(set(self.choices.broken_pairs(x)) - set(self.pairs))
         runs = [run for run in self.choices.broken_runs(x) if run not in self.min_runs]
         switched = {v for run in runs for v in range(run.start, run.stop) if self.choices.upper[v]}
-        steps = sorted({*self.choices.broken_steps(x), *switched} - set(self.steps))
+        semi_continuous = sorted({*self.choices.broken_steps(x), *switched} - set(self.steps))
         conditions = sorted(set(self.choices.broken_conditions(x)) - set(self.conditions))
         self.pairs += pairs
-        self.steps += steps
+        self.steps += semi_continuous
         self.min_runs += runs
         self.conditions += conditions
-        return bool(refined or pairs or steps or runs or conditions)
+        return bool(refined or pairs or semi_continuous or runs or conditions)
 
 
 def _run_rows(run: MinRun, switch: Mapping[int, int]) -> Iterator[Terms]:
@@ -268,21 +269,21 @@ def _run_rows(run: MinRun, switch: Mapping[int, int]) -> Iterator[Terms]:
     ``switch`` has the binary of each variable that can be above zero; the others are off.
     """
     on = {v: switch[v] for v in range(run.start, run.stop) if v in switch}
-    for first in on:
-        for later in range(first + 1, first + run.length):
-            terms = ((first, 1.0), (first - 1, -1.0), (later, -1.0))
+    for first_index in on:
+        for later in range(first_index + 1, first_index + run.length):
+            terms = ((first_index, 1.0), (first_index - 1, -1.0), (later, -1.0))
             yield [(on[variable], factor) for variable, factor in terms if variable in on]
 
 
 def solve_mixed(program: QuadraticProgram, choices: Choices) -> MixedSolution:
     """Solve a program with integer decisions. Its quadratic cost must be diagonal."""
     relaxation = _Relaxation(program, choices)
-    best = -np.inf
-    for number in range(PASS_COUNT_MAX):
-        if number == PASS_COUNT_MAX - 1:
+    best_bound = -np.inf
+    for pass_index in range(PASS_COUNT_MAX):
+        if pass_index == PASS_COUNT_MAX - 1:
             relaxation.add_every_choice()
         x, cost, bound = relaxation.solve()
-        best = max(best, bound)
+        best_bound = max(best_bound, bound)
         if not len(x) or not relaxation.refine(x, cost):
             break
-    return MixedSolution(x, best, tuple(relaxation.pairs), tuple(relaxation.steps))
+    return MixedSolution(x, best_bound, tuple(relaxation.pairs), tuple(relaxation.steps))

@@ -108,19 +108,20 @@ class Solution:
             float(np.max(problem.lower - activity, initial=0.0)),
             float(np.max(activity - problem.upper, initial=0.0)),
         )
-        stationary = problem.quadratic @ x + problem.linear + problem.matrix.T @ y
+        stationarity = problem.quadratic @ x + problem.linear + problem.matrix.T @ y
         # A multiplier on an infinite bound counts as a dual violation.
-        up, down = np.maximum(y, 0.0), np.minimum(y, 0.0)
+        upper_multipliers, lower_multipliers = np.maximum(y, 0.0), np.minimum(y, 0.0)
         no_upper, no_lower = np.isinf(problem.upper), np.isinf(problem.lower)
-        misplaced = max(
-            float(np.max(up[no_upper], initial=0.0)), float(np.max(-down[no_lower], initial=0.0))
+        sign_violation = max(
+            float(np.max(upper_multipliers[no_upper], initial=0.0)),
+            float(np.max(-lower_multipliers[no_lower], initial=0.0)),
         )
-        support = up[~no_upper] @ problem.upper[~no_upper]
-        support += down[~no_lower] @ problem.lower[~no_lower]
+        support = upper_multipliers[~no_upper] @ problem.upper[~no_upper]
+        support += lower_multipliers[~no_lower] @ problem.lower[~no_lower]
         objective = problem.objective(x)
         bound = float(-0.5 * x @ (problem.quadratic @ x) - support)
         return Certificate(
             primal=primal,
-            dual=max(float(np.max(np.abs(stationary), initial=0.0)), misplaced),
+            dual=max(float(np.max(np.abs(stationarity), initial=0.0)), sign_violation),
             gap=(objective - bound) / max(1.0, abs(objective)),
         )

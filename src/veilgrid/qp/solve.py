@@ -111,11 +111,14 @@ class _ClarabelForm:
 
     def solve(self, problem: QuadraticProgram, settings: SolveSettings) -> Solution:
         """Solve with the problem's linear cost and bounds; the matrices are those prepared."""
-        right = np.concatenate(
+        right_side = np.concatenate(
             [problem.upper[self.equal], problem.upper[self.above], -problem.lower[self.below]]
         )
-        equalities, above, below = self.counts
-        cones = [clarabel.ZeroConeT(equalities), clarabel.NonnegativeConeT(above + below)]
+        equality_count, upper_count, lower_count = self.counts
+        cones = [
+            clarabel.ZeroConeT(equality_count),
+            clarabel.NonnegativeConeT(upper_count + lower_count),
+        ]
         for step in STEP_FRACTIONS:
             options = clarabel.DefaultSettings()
             options.verbose = False
@@ -125,7 +128,7 @@ class _ClarabelForm:
             if settings.iteration_count_max is not None:
                 options.max_iter = settings.iteration_count_max
             result = clarabel.DefaultSolver(
-                self.quadratic, problem.linear, self.stacked, right, cones, options
+                self.quadratic, problem.linear, self.stacked, right_side, cones, options
             ).solve()
             if str(result.status) not in STALLED or settings.iteration_count_max is not None:
                 break
@@ -134,9 +137,9 @@ class _ClarabelForm:
             raise SolverFailed("clarabel", str(result.status))
         duals = np.asarray(result.z)
         multipliers = np.zeros(len(problem.lower))
-        multipliers[self.equal] = duals[:equalities]
-        multipliers[self.above] += duals[equalities : equalities + above]
-        multipliers[self.below] -= duals[equalities + above :]
+        multipliers[self.equal] = duals[:equality_count]
+        multipliers[self.above] += duals[equality_count : equality_count + upper_count]
+        multipliers[self.below] -= duals[equality_count + upper_count :]
         solution = Solution(
             status=status,
             x=np.asarray(result.x, dtype=np.float64),

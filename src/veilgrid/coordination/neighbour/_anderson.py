@@ -28,6 +28,7 @@ class Point:
     below, below_multiplier : (child, variable, interval)
         The values at the parent's end of the edges to the children.
     demand, demand_multiplier : (flow=2, interval)
+        The net demand and its multiplier. The axis ``flow`` is active and reactive power.
     """
 
     average: Floats
@@ -39,32 +40,35 @@ class Point:
 
 
 class IterateHistory:
-    """One site's history of points and images, weighted so that all entries have the same unit."""
+    """One site's history of iterates ``x`` and outputs ``g(x)`` of the fixed-point map ``g``.
+
+    The entries are weighted so that they all have the same unit.
+    """
 
     def __init__(
         self, penalty: Floats, below: Floats, demand_penalty: float, unit: float, memory: int
     ) -> None:
         parent_weight = np.sqrt(penalty)[:, np.newaxis]
         child_weight = np.sqrt(below)[:, :, np.newaxis]
-        demand, root = np.sqrt(demand_penalty), 1.0 / np.sqrt(unit)
+        demand_weight, normalisation = np.sqrt(demand_penalty), 1.0 / np.sqrt(unit)
         self._weights = (
             parent_weight,
             1.0 / parent_weight,
             child_weight,
             1.0 / child_weight,
-            demand,
-            1.0 / demand,
+            demand_weight,
+            1.0 / demand_weight,
         )
-        self._unit = root
+        self._unit = normalisation
         self._children, self._memory = len(below), memory
         self._images: deque[Floats] = deque()
         self._residuals: deque[Floats] = deque()
 
     def push(self, point: Point, image: Point) -> Floats:
-        """Store a pair, and return its residual's inner products with all, newest last."""
-        end = self._pack(image)
-        residual = end - self._pack(point)
-        self._images.append(end)
+        """Store a step, and return its residual's inner products with all stored residuals."""
+        packed_output = self._pack(image)
+        residual = packed_output - self._pack(point)
+        self._images.append(packed_output)
         self._residuals.append(residual)
         if len(self._images) > self._memory:
             self._images.popleft()
@@ -72,23 +76,23 @@ class IterateHistory:
         return np.array([float(residual @ other) for other in self._residuals])
 
     def mix(self, weights: Floats, count: int) -> Point:
-        """Combine the images with ``weights``, newest last.
+        """Combine the outputs with ``weights``, newest last.
 
         ``count`` is the number of intervals.
         """
-        invariant(len(weights) == len(self._images), "one weight for each remembered image")
+        invariant(len(weights) == len(self._images), "one weight for each stored output")
         total = np.zeros_like(self._images[-1])
-        for weight, image in zip(weights, self._images, strict=True):
-            total = total + weight * image
+        for weight, output in zip(weights, self._images, strict=True):
+            total = total + weight * output
         return self._unpack(total, count)
 
     def retreat(self, count: int) -> Point:
-        """Clear the history and return the second newest image."""
+        """Clear the history and return the second newest output."""
         invariant(len(self._images) > 1, "a mixed iterate has a predecessor")
-        before = self._images[-2]
+        previous = self._images[-2]
         self._images.clear()
         self._residuals.clear()
-        return self._unpack(before, count)
+        return self._unpack(previous, count)
 
     def __len__(self) -> int:
         return len(self._images)
@@ -140,12 +144,12 @@ class Mixer:
         row : (past,)
             The inner products of the newest residual with the stored ones, ending with itself.
         """
-        size = float(row[-1])
-        if self._is_mixed and not size <= GROWTH_MAX**2 * self._last:
+        squared_norm = float(row[-1])
+        if self._is_mixed and not squared_norm <= GROWTH_MAX**2 * self._last:
             self._gram = np.zeros((0, 0))
             self._last, self._is_mixed = np.inf, False
             return np.zeros(0)
-        self._last = size
+        self._last = squared_norm
         past_count = len(row) - 1
         gram = np.zeros((past_count + 1, past_count + 1))
         if past_count:

@@ -27,8 +27,8 @@ class Copies(msgspec.Struct, frozen=True, tag=True):
 class SubtreeResiduals(msgspec.Struct, frozen=True, tag="Judged"):
     """A subtree's input to acceleration and the stopping rule, sent up in each iteration.
 
-    ``row`` holds inner products with past residuals, ``apart`` the largest difference of two
-    copies, ``moved`` the largest change of an average.
+    It holds the inner products with past residuals, the largest difference between two copies of a
+    variable, and the largest change of their average.
     """
 
     iteration: int
@@ -50,18 +50,18 @@ def edge_traffic(
     that the run did not finish.
     """
     zeros = octets_of(np.zeros((3, interval_count)))
-    messages = size = 0
-    for iteration, (row, weights) in enumerate(rows, start=1):
+    message_count = byte_count = 0
+    for iteration, (product_count, weight_count) in enumerate(rows, start=1):
         is_last = iteration == len(rows) and bool(status)
         per_edge: tuple[Message, ...] = (
             Copies(iteration, zeros),
             Copies(iteration, zeros),
-            SubtreeResiduals(iteration, (0.0,) * row, 0.0, 0.0),
-            Weights(iteration, () if is_last else (0.0,) * weights, status if is_last else ""),
+            SubtreeResiduals(iteration, (0.0,) * product_count, 0.0, 0.0),
+            Weights(iteration, () if is_last else (0.0,) * weight_count, status if is_last else ""),
         )
-        messages += edge_count * len(per_edge)
-        size += edge_count * _size(per_edge)
-    return messages, size
+        message_count += edge_count * len(per_edge)
+        byte_count += edge_count * _size(per_edge)
+    return message_count, byte_count
 
 
 def _size(messages: tuple[Message, ...]) -> int:

@@ -5,6 +5,8 @@ net demand. With at most two variables per interval and no constraint rows, ther
 solution. Any other site solves a quadratic program with constant matrices, which is factored once
 and warm-started. If the solution violates a limit, the full program with flows and voltage as
 variables is solved instead.
+
+In array shapes, the axis ``flow=2`` is active and reactive power.
 """
 
 from typing import NamedTuple
@@ -66,28 +68,35 @@ def build_site_problem(site: Site, charging: float) -> SiteProblem:
 
 def with_exchange(choice: SiteProblem, buy: Floats, sell: Floats) -> SiteProblem:
     """Add non-negative import and export variables at the tariff for each interval."""
-    count = len(buy)
-    identity = sparse.identity(count, format="csr")
-    zeros = np.zeros(2 * count)
+    interval_count = len(buy)
+    identity = sparse.identity(interval_count, format="csr")
+    zeros = np.zeros(2 * interval_count)
     rows = choice.matrix.shape[0]
     return SiteProblem(
         np.concatenate([choice.quadratic, zeros]),
         np.concatenate([choice.linear, buy, -sell]),
         np.concatenate([choice.lower, zeros]),
-        np.concatenate([choice.upper, np.full(2 * count, np.inf)]),
-        sparse.csc_matrix(sparse.hstack([choice.matrix, sparse.csc_matrix((rows, 2 * count))])),
+        np.concatenate([choice.upper, np.full(2 * interval_count, np.inf)]),
+        sparse.csc_matrix(
+            sparse.hstack([choice.matrix, sparse.csc_matrix((rows, 2 * interval_count))])
+        ),
         choice.row_lower,
         choice.row_upper,
         sparse.csr_matrix(sparse.hstack([choice.inject_p, identity, -identity])),
-        sparse.csr_matrix(sparse.hstack([choice.inject_q, sparse.csr_matrix((count, 2 * count))])),
+        sparse.csr_matrix(
+            sparse.hstack(
+                [choice.inject_q, sparse.csr_matrix((interval_count, 2 * interval_count))]
+            )
+        ),
         choice.load,
     )
 
 
 class LocalProgram:
-    """The problem of minimising a site's cost plus ``(d - aim)' stiffness (d - aim) / 2``.
+    """The problem of minimising a site's cost plus ``(d - target)' H (d - target) / 2``.
 
-    ``d`` is the net demand (flow=2, interval), and ``stiffness`` is a constant (2, 2) matrix.
+    ``d`` is the net demand (flow=2, interval), and ``H`` is the constant (2, 2) matrix
+    ``demand_hessian``. A *group* is the variables of one device quantity over all intervals.
     """
 
     def __init__(
@@ -96,22 +105,22 @@ class LocalProgram:
         self.choice, self._stiffness, self._scale = choice, stiffness, scale
         self._tolerance = tolerance
         self._warm: RepeatedSolver | None = None
-        count = choice.load.shape[1]
-        self._groups = len(choice.linear) // count
-        self._box = self._box_hessian(count)
+        interval_count = choice.load.shape[1]
+        self._groups = len(choice.linear) // interval_count
+        self._box = self._box_hessian(interval_count)
 
     def _box_hessian(self, count: int) -> Floats | None:
         """Return the Hessians, (interval, group, group), or ``None`` if there is no closed form."""
-        choice, groups = self.choice, self._groups
-        if choice.matrix.shape[0] or not 1 <= groups <= 2:
+        problem, group_count = self.choice, self._groups
+        if problem.matrix.shape[0] or not 1 <= group_count <= 2:
             return None
         inject = self._inject_groups(count)
         if inject is None:
             return None
         self._inject = inject
         hessian = np.einsum("fig,fe,eih->igh", inject, self._stiffness, inject)
-        diagonal = np.arange(groups)
-        hessian[:, diagonal, diagonal] += choice.quadratic.reshape(groups, count).T
+        diagonal = np.arange(group_count)
+        hessian[:, diagonal, diagonal] += problem.quadratic.reshape(group_count, count).T
         smallest_eigenvalue = np.linalg.eigvalsh(hessian)[:, 0]
         trace = np.trace(hessian, axis1=1, axis2=2)
         return hessian if bool((smallest_eigenvalue > 1e-9 * trace).all()) else None
@@ -134,21 +143,27 @@ class LocalProgram:
 
     def solve(self, aim: Floats) -> Floats:
         """Return the optimal set-points (variable,) for a target net demand (flow=2, interval)."""
-        choice = self.choice
-        gradient = self._stiffness @ (choice.load - aim)
-        linear = choice.linear - choice.inject_p.T @ gradient[0] - choice.inject_q.T @ gradient[1]
+        problem = self.choice
+        gradient = self._stiffness @ (problem.load - aim)
+        linear = (
+            problem.linear - problem.inject_p.T @ gradient[0] - problem.inject_q.T @ gradient[1]
+        )
         if self._box is not None:
             return self._closed_form(linear)
         return self._program(linear)
 
     def _closed_form(self, linear: Floats) -> Floats:
-        groups, count = self._groups, self.choice.load.shape[1]
-        low = self.choice.lower.reshape(groups, count)
-        high = self.choice.upper.reshape(groups, count)
-        slope = linear.reshape(groups, count)
+        group_count, interval_count = self._groups, self.choice.load.shape[1]
+        low = self.choice.lower.reshape(group_count, interval_count)
+        high = self.choice.upper.reshape(group_count, interval_count)
+        slope = linear.reshape(group_count, interval_count)
         invariant(self._box is not None, "a closed form has its Hessian")
-        hessian = self._box if self._box is not None else np.zeros((count, groups, groups))
-        if groups == 1:
+        hessian = (
+            self._box
+            if self._box is not None
+            else np.zeros((interval_count, group_count, group_count))
+        )
+        if group_count == 1:
             return np.asarray(np.clip(-slope[0] / hessian[:, 0, 0], low[0], high[0]))
         return _box_pair(hessian, slope, low, high).ravel()
 
@@ -162,26 +177,32 @@ class LocalProgram:
         return np.clip(solution.x * power, self.choice.lower, self.choice.upper)
 
     def _factor(self) -> RepeatedSolver:
-        choice, (power, price, _) = self.choice, self._scale
-        active, reactive = choice.inject_p, choice.inject_q
-        stiff = self._stiffness
-        hessian = sparse.diags(choice.quadratic)
-        hessian = hessian + active.T @ (stiff[0, 0] * active + stiff[0, 1] * reactive)
-        hessian = hessian + reactive.T @ (stiff[1, 0] * active + stiff[1, 1] * reactive)
-        width = len(choice.linear)
-        problem = QuadraticProgram(
-            quadratic=sparse.csc_matrix(hessian * (power / price)),
-            linear=choice.linear / price,
-            matrix=sparse.csc_matrix(sparse.vstack([choice.matrix, sparse.identity(width)])),
-            lower=np.concatenate([choice.row_lower, choice.lower]) / power,
-            upper=np.concatenate([choice.row_upper, choice.upper]) / power,
+        problem, (power, price, _) = self.choice, self._scale
+        active, reactive = problem.inject_p, problem.inject_q
+        demand_hessian = self._stiffness
+        hessian = sparse.diags(problem.quadratic)
+        hessian = hessian + active.T @ (
+            demand_hessian[0, 0] * active + demand_hessian[0, 1] * reactive
         )
-        return RepeatedSolver(problem, BACKEND, SolveSettings(tolerance=self._tolerance))
+        hessian = hessian + reactive.T @ (
+            demand_hessian[1, 0] * active + demand_hessian[1, 1] * reactive
+        )
+        variable_count = len(problem.linear)
+        program = QuadraticProgram(
+            quadratic=sparse.csc_matrix(hessian * (power / price)),
+            linear=problem.linear / price,
+            matrix=sparse.csc_matrix(
+                sparse.vstack([problem.matrix, sparse.identity(variable_count)])
+            ),
+            lower=np.concatenate([problem.row_lower, problem.lower]) / power,
+            upper=np.concatenate([problem.row_upper, problem.upper]) / power,
+        )
+        return RepeatedSolver(program, BACKEND, SolveSettings(tolerance=self._tolerance))
 
     def demand(self, x: Floats) -> Floats:
         """Return the net demand that set-points cause, (flow=2, interval)."""
-        choice = self.choice
-        return np.asarray(choice.load - np.stack([choice.inject_p @ x, choice.inject_q @ x]))
+        problem = self.choice
+        return np.asarray(problem.load - np.stack([problem.inject_p @ x, problem.inject_q @ x]))
 
 
 class Infeasible(Exception):
@@ -193,24 +214,29 @@ def _box_pair(hessian: Floats, slope: Floats, low: Floats, high: Floats) -> Floa
 
     Either the unconstrained minimum lies in the box, or the minimum lies on one of its four sides.
     """
-    free = np.linalg.solve(hessian, -slope.T[:, :, np.newaxis])[:, :, 0].T
-    best: Floats = np.asarray(np.clip(free, low, high), dtype=np.float64)
-    outside = np.flatnonzero((best != free).any(axis=0))
+    unconstrained = np.linalg.solve(hessian, -slope.T[:, :, np.newaxis])[:, :, 0].T
+    best: Floats = np.asarray(np.clip(unconstrained, low, high), dtype=np.float64)
+    outside = np.flatnonzero((best != unconstrained).any(axis=0))
     if not len(outside):
         return best
-    part, aim = hessian[outside], slope[:, outside]
-    floor, ceiling = low[:, outside], high[:, outside]
-    value = np.full(len(outside), np.inf)
+    outside_hessian, outside_slope = hessian[outside], slope[:, outside]
+    lower, upper = low[:, outside], high[:, outside]
+    best_cost = np.full(len(outside), np.inf)
     for fixed in (0, 1):
         other = 1 - fixed
-        for side in (floor, ceiling):
-            point = np.empty_like(aim)
+        for side in (lower, upper):
+            point = np.empty_like(outside_slope)
             point[fixed] = side[fixed]
-            step = -(aim[other] + part[:, 0, 1] * side[fixed]) / part[:, other, other]
-            point[other] = np.clip(step, floor[other], ceiling[other])
-            cost = 0.5 * np.einsum("it,tij,jt->t", point, part, point) + (aim * point).sum(axis=0)
-            better = cost < value
-            value[better] = cost[better]
+            step = (
+                -(outside_slope[other] + outside_hessian[:, 0, 1] * side[fixed])
+                / outside_hessian[:, other, other]
+            )
+            point[other] = np.clip(step, lower[other], upper[other])
+            cost = 0.5 * np.einsum("it,tij,jt->t", point, outside_hessian, point) + (
+                outside_slope * point
+            ).sum(axis=0)
+            better = cost < best_cost
+            best_cost[better] = cost[better]
             best[:, outside[better]] = point[:, better]
     return best
 
@@ -220,7 +246,8 @@ class LimitedProgram:
 
     The variables are the set-points, the outflow P and Q to the children (except at a leaf), the
     inflow P and Q from the parent, and the squared voltage. Powers are scaled by the day's unit of
-    power. The voltage is an offset from ``centre``, scaled by the day's unit of voltage drop.
+    power. The voltage is an offset from ``voltage_origin``, scaled by the day's unit of voltage
+    drop.
     """
 
     def __init__(
@@ -240,69 +267,88 @@ class LimitedProgram:
         self._warm = self._factor(tolerance)
 
     def _factor(self, tolerance: float) -> RepeatedSolver:
-        choice, junction, (power, price, drop) = self._choice, self._junction, self._scale
-        count, width = self._count, len(choice.linear)
-        identity = sparse.identity(count, format="csc")
-        unit = np.array([power, power, drop])
-        lead = np.array([junction.resistance[0], junction.reactance[0], 1.0])
-        hessian = junction.penalty[0, 2] * np.outer(lead, lead)
+        problem, junction, (power, price, drop) = self._choice, self._junction, self._scale
+        interval_count, variable_count = self._count, len(problem.linear)
+        identity = sparse.identity(interval_count, format="csc")
+        variable_units = np.array([power, power, drop])
+        parent_voltage_gradient = np.array([junction.resistance[0], junction.reactance[0], 1.0])
+        hessian = junction.penalty[0, 2] * np.outer(
+            parent_voltage_gradient, parent_voltage_gradient
+        )
         hessian += np.diag(
             [junction.penalty[0, 0], junction.penalty[0, 1], junction.voltage_penalty[0]]
         )
-        hessian *= np.outer(unit, unit) / (price * power)
-        inject = sparse.csr_matrix(sparse.vstack([choice.inject_p, choice.inject_q]))
-        site_term = sparse.diags(choice.quadratic) + self._demand_penalty * (inject.T @ inject)
+        hessian *= np.outer(variable_units, variable_units) / (price * power)
+        inject = sparse.csr_matrix(sparse.vstack([problem.inject_p, problem.inject_q]))
+        site_term = sparse.diags(problem.quadratic) + self._demand_penalty * (inject.T @ inject)
         blocks = [sparse.csc_matrix(site_term * (power / price))]
         if not self._is_leaf:
-            joint = power / (price * junction.slack[0])
-            blocks.append(sparse.diags(np.repeat(joint, count)))
+            outflow_penalty = power / (price * junction.slack[0])
+            blocks.append(sparse.diags(np.repeat(outflow_penalty, interval_count)))
         blocks.append(sparse.kron(sparse.csc_matrix(hessian), identity))
-        outflow = 0 if self._is_leaf else 2 * count
+        outflow_count = 0 if self._is_leaf else 2 * interval_count
         # The power balance is inflow - outflow + injection = load.
-        pair = sparse.identity(2 * count)
-        balance = [inject] + ([] if self._is_leaf else [-pair])
-        balance += [pair, sparse.csc_matrix((2 * count, count))]
+        flow_identity = sparse.identity(2 * interval_count)
+        balance = [inject] + ([] if self._is_leaf else [-flow_identity])
+        balance += [flow_identity, sparse.csc_matrix((2 * interval_count, interval_count))]
         rows = [
             sparse.hstack(
-                [choice.matrix, sparse.csc_matrix((choice.matrix.shape[0], outflow + 3 * count))]
+                [
+                    problem.matrix,
+                    sparse.csc_matrix(
+                        (problem.matrix.shape[0], outflow_count + 3 * interval_count)
+                    ),
+                ]
             ),
             sparse.hstack(balance),
             sparse.hstack(
-                [sparse.identity(width), sparse.csc_matrix((width, outflow + 3 * count))]
+                [
+                    sparse.identity(variable_count),
+                    sparse.csc_matrix((variable_count, outflow_count + 3 * interval_count)),
+                ]
             ),
-            sparse.hstack([sparse.csc_matrix((count, width + outflow + 2 * count)), identity]),
+            sparse.hstack(
+                [
+                    sparse.csc_matrix(
+                        (interval_count, variable_count + outflow_count + 2 * interval_count)
+                    ),
+                    identity,
+                ]
+            ),
         ]
-        ends = np.full(count, 1.0) / drop
-        load = choice.load.ravel() / power
+        voltage_scale = np.full(interval_count, 1.0) / drop
+        load = problem.load.ravel() / power
         lower = [
-            choice.row_lower / power,
+            problem.row_lower / power,
             load,
-            choice.lower / power,
-            ends * (junction.squared_min - self._centre),
+            problem.lower / power,
+            voltage_scale * (junction.squared_min - self._centre),
         ]
         upper = [
-            choice.row_upper / power,
+            problem.row_upper / power,
             load,
-            choice.upper / power,
-            ends * (junction.squared_max - self._centre),
+            problem.upper / power,
+            voltage_scale * (junction.squared_max - self._centre),
         ]
-        reach = float(junction.reach[0])
-        if np.isfinite(reach):
+        apothem = float(junction.reach[0])
+        if np.isfinite(apothem):
             sides = sparse.kron(sparse.csc_matrix(polygon()), identity)
-            height = sides.shape[0]
-            left = sparse.csc_matrix((height, width + outflow))
-            rows.append(sparse.hstack([left, sides, sparse.csc_matrix((height, count))]))
-            lower.append(np.full(height, -np.inf))
-            upper.append(np.full(height, reach / power))
-        self._first_balance = choice.matrix.shape[0]
-        problem = QuadraticProgram(
+            side_row_count = sides.shape[0]
+            padding = sparse.csc_matrix((side_row_count, variable_count + outflow_count))
+            rows.append(
+                sparse.hstack([padding, sides, sparse.csc_matrix((side_row_count, interval_count))])
+            )
+            lower.append(np.full(side_row_count, -np.inf))
+            upper.append(np.full(side_row_count, apothem / power))
+        self._first_balance = problem.matrix.shape[0]
+        program = QuadraticProgram(
             quadratic=sparse.csc_matrix(sparse.block_diag(blocks)),
-            linear=np.zeros(width + outflow + 3 * count),
+            linear=np.zeros(variable_count + outflow_count + 3 * interval_count),
             matrix=sparse.csc_matrix(sparse.vstack(rows)),
             lower=np.concatenate(lower),
             upper=np.concatenate(upper),
         )
-        return RepeatedSolver(problem, BACKEND, SolveSettings(tolerance=tolerance))
+        return RepeatedSolver(program, BACKEND, SolveSettings(tolerance=tolerance))
 
     def solve(self, targets: Targets, demand: Floats) -> tuple[Floats, LocalSolution]:
         """Return the set-points and the copies of the coupling variables.
@@ -310,35 +356,41 @@ class LimitedProgram:
         ``targets`` has a site axis of length one. ``demand`` (flow=2, interval) is the target of
         the site's net demand.
         """
-        choice, junction, (power, price, drop) = self._choice, self._junction, self._scale
-        count, width = self._count, len(choice.linear)
+        problem, junction, (power, price, drop) = self._choice, self._junction, self._scale
+        interval_count, variable_count = self._count, len(problem.linear)
         penalty = junction.penalty[0]
-        below = targets.own[0, 2] - self._centre
-        pull = penalty[2] * below
-        demand_gradient = self._demand_penalty * (choice.load - demand)
+        parent_voltage_target = targets.own[0, 2] - self._centre
+        weighted_parent_voltage = penalty[2] * parent_voltage_target
+        demand_gradient = self._demand_penalty * (problem.load - demand)
         site_term = (
-            choice.linear
-            - choice.inject_p.T @ demand_gradient[0]
-            - choice.inject_q.T @ demand_gradient[1]
+            problem.linear
+            - problem.inject_p.T @ demand_gradient[0]
+            - problem.inject_q.T @ demand_gradient[1]
         )
         linear = [site_term / price]
         if not self._is_leaf:
             linear.append((-targets.outflow[0] / junction.slack[0][:, np.newaxis]).ravel() / price)
-        flow = penalty[:2, np.newaxis] * targets.own[0, :2] + np.outer(junction.impedance[0], pull)
-        level = pull + junction.voltage_penalty[0] * (targets.voltage[0] - self._centre)
-        linear += [-flow.ravel() / price, -level * (drop / (price * power))]
+        flow_term = penalty[:2, np.newaxis] * targets.own[0, :2] + np.outer(
+            junction.impedance[0], weighted_parent_voltage
+        )
+        voltage_term = weighted_parent_voltage + junction.voltage_penalty[0] * (
+            targets.voltage[0] - self._centre
+        )
+        linear += [-flow_term.ravel() / price, -voltage_term * (drop / (price * power))]
         solution = self._warm.solve(linear=np.concatenate(linear))
         if solution.status is not SolveStatus.OPTIMAL:
             raise Infeasible
-        x = np.clip(solution.x[:width] * power, choice.lower, choice.upper)
-        inward = solution.x[-3 * count : -count].reshape(1, 2, count) * power
-        voltage = solution.x[-count:][np.newaxis] * drop + self._centre
-        upper = voltage + junction.drop(inward)
-        copies = np.stack([inward[:, 0], inward[:, 1], upper], axis=1)
-        first = self._first_balance
-        cost = -solution.multipliers[first : first + 2 * count] * price
-        demand = choice.load - np.stack([choice.inject_p @ x, choice.inject_q @ x])
+        x = np.clip(solution.x[:variable_count] * power, problem.lower, problem.upper)
+        inflow = (
+            solution.x[-3 * interval_count : -interval_count].reshape(1, 2, interval_count) * power
+        )
+        voltage = solution.x[-interval_count:][np.newaxis] * drop + self._centre
+        parent_voltage = voltage + junction.drop(inflow)
+        copies = np.stack([inflow[:, 0], inflow[:, 1], parent_voltage], axis=1)
+        first_row = self._first_balance
+        marginal_price = -solution.multipliers[first_row : first_row + 2 * interval_count] * price
+        demand = problem.load - np.stack([problem.inject_p @ x, problem.inject_q @ x])
         local_solution = LocalSolution(
-            copies, voltage, cost.reshape(1, 2, count), demand[np.newaxis]
+            copies, voltage, marginal_price.reshape(1, 2, interval_count), demand[np.newaxis]
         )
         return x, local_solution

@@ -2,6 +2,10 @@
 
 Commands would go down the tree and sums would come back up, with arrays as raw little-endian
 doubles and 64-bit integers [coordination 11.1].
+
+A site's *state* is its net demand plus the price divided by the ADMM penalty. The *working set* is
+the network constraints that have been generated so far. Only the encoded sizes of these messages
+matter, and they include the encoded names of types and fields.
 """
 
 import msgspec
@@ -139,35 +143,37 @@ def sweep_traffic(
     """
     series, series_pair = bytes(8 * interval_count), bytes(16 * interval_count)
     messages: list[Reply | Command] = [SubtreeStart(series_pair, series)]
-    checked, rows = set(run.checked), 0
-    count = run.outcome.iteration_count
-    for iteration in range(1, count + 1):
-        passes = run.announced[iteration - 1] if iteration <= len(run.announced) else [rows]
+    gap_check_iterations, known_size = set(run.checked), 0
+    iteration_count = run.outcome.iteration_count
+    for iteration in range(1, iteration_count + 1):
+        passes = run.announced[iteration - 1] if iteration <= len(run.announced) else [known_size]
         if has_limits:
             messages += [Level(iteration, series), Exceeded(iteration, bytes(8 * passes[0]))]
-        for number, working_set in enumerate(passes, 1):
-            new, rows = max(working_set - rows, 0), working_set
-            indices = bytes(8 * new)
+        for pass_number, working_set in enumerate(passes, 1):
+            added_count, known_size = max(working_set - known_size, 0), working_set
+            indices = bytes(8 * added_count)
             messages.append(
-                Announced(iteration, number, series, bytes(8 * working_set), indices, indices, 0.0)
+                Announced(
+                    iteration, pass_number, series, bytes(8 * working_set), indices, indices, 0.0
+                )
             )
             if has_limits:
-                messages.append(Candidates(iteration, number, series, series, series))
+                messages.append(Candidates(iteration, pass_number, series, series, series))
         if has_limits:
             messages.append(PricesStand(iteration))
-        past = (0.0,) * min(iteration, memory)
+        history = (0.0,) * min(iteration, memory)
         messages.append(
             SubtreeAnswer(
-                iteration, series_pair, series_pair, past, past, 0.0, 0.0, 0.0, series, series
+                iteration, series_pair, series_pair, history, history, 0.0, 0.0, 0.0, series, series
             )
         )
-        if iteration in checked:
+        if iteration in gap_check_iterations:
             messages += [SubtreeGapRequest(iteration, series), SubtreeGap(iteration, 0.0, 0.0, 0.0)]
-        if iteration < count:
+        if iteration < iteration_count:
             messages += [
-                Move(iteration + 1, past, 1.0, 0.0, False, series),
+                Move(iteration + 1, history, 1.0, 0.0, False, series),
                 SubtreeStates(iteration + 1, series_pair),
             ]
-    messages.append(RunOver(count, run.outcome.status))
+    messages.append(RunOver(iteration_count, run.outcome.status))
     byte_count = sum(len(msgspec.msgpack.encode(message)) for message in messages)
     return edge_count * len(messages), edge_count * byte_count

@@ -39,7 +39,7 @@ class Edges:
 
     @cached_property
     def depth(self) -> Integers:
-        """The number of hops from the substation to the child, (edge,)."""
+        """The number of edges from the substation to the child, (edge,)."""
         return self.tree.depth[self.child]
 
     @cached_property

@@ -1,8 +1,8 @@
-"""Consensus ADMM as published: the two ends of each edge average their copies of its state.
+"""Consensus ADMM of [Sun 2024]: both ends of each edge average their copies of its variables.
 
 In each iteration a site solves its local problem and sends each neighbour its copies of their
 shared edge. Both ends then compute ``average = (copy_p + copy_c) / 2`` and
-``multiplier += penalty (copy - average)``. Information travels one hop per iteration. Messages are
+``multiplier += penalty (copy - average)``. Information travels one edge per iteration. Messages are
 not verified, and a caller may tamper with those of selected sites [model 4; coordination 11.1].
 """
 
@@ -71,15 +71,16 @@ The neighbours cannot detect the change.
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class EdgeSettings:
-    """The settings of consensus ADMM. The defaults are those of the paper's released code.
+    """The settings of consensus ADMM. The defaults are those of the code of [Sun 2024].
 
     Attributes
     ----------
     penalty_p, penalty_q, penalty_u : > 0, currency per squared unit of the variable
-        The penalties on active flow, reactive flow and squared voltage at the first hop.
+        The penalties on active flow, reactive flow and squared voltage of the edges at the
+        substation.
     growth : > 0
-        With each hop, ``penalty_p`` and ``penalty_q`` are multiplied by it and ``penalty_u`` is
-        divided by it.
+        With each level of the tree, ``penalty_p`` and ``penalty_q`` are multiplied by it and
+        ``penalty_u`` is divided by it.
     regulariser : >= 0, currency per squared unit of the variable
         The artificial cost ``regulariser * copy^2`` of every copy, 0.05 in the released code. It
         damps the iteration but moves the plan away from the optimum.
@@ -118,10 +119,10 @@ def scale_of(day: Day, edges: Edges) -> Scale:
     power_ranges = [float((abs(site.inject_p) @ width).max()) for site, width in widths]
     power = max(float(max(loads)), max(power_ranges, default=0.0)) or 1.0
     price = float(np.median(np.abs(day.buy))) or float(np.abs(day.buy).max()) or 1.0
-    state = flows(edges.tree, *day.demands(day.load_only))
-    drop = float(np.abs(state.voltage_squared - edges.tree.slack_voltage_pu**2).max())
-    steepest = float(np.max(edges.tree.resistance_pu + edges.tree.reactance_pu))
-    return Scale(power, price, drop or 2.0 * steepest * power or 1.0)
+    network_flows = flows(edges.tree, *day.demands(day.load_only))
+    drop = float(np.abs(network_flows.voltage_squared - edges.tree.slack_voltage_pu**2).max())
+    impedance_max = float(np.max(edges.tree.resistance_pu + edges.tree.reactance_pu))
+    return Scale(power, price, drop or 2.0 * impedance_max * power or 1.0)
 
 
 def _uniform_limits(limits: Limits) -> Limits:
@@ -157,9 +158,13 @@ class EdgeAgreement:
     def of(cls, day: Day, limits: Limits, settings: EdgeSettings) -> "EdgeAgreement":
         """Compute the constants for a day."""
         edges = Edges(tree=day.network.tree)
-        grown = settings.growth ** (edges.depth - 1.0)
+        depth_factor = settings.growth ** (edges.depth - 1.0)
         penalty = np.stack(
-            [settings.penalty_p * grown, settings.penalty_q * grown, settings.penalty_u / grown],
+            [
+                settings.penalty_p * depth_factor,
+                settings.penalty_q * depth_factor,
+                settings.penalty_u / depth_factor,
+            ],
             axis=1,
         )
         return cls(
@@ -276,10 +281,10 @@ class EdgeNeighbours:
 
     def open(self) -> EdgeIterate:
         """Return a flat start, with zero flows and active power priced at the tariff."""
-        edges, count = self.edges, len(self._buy)
-        average = np.zeros((len(edges), VARIABLES, count))
+        edges, interval_count = self.edges, len(self._buy)
+        average = np.zeros((len(edges), VARIABLES, interval_count))
         average[:, 2] = edges.tree.slack_voltage_pu**2
-        multiplier = np.zeros((len(edges), 2, VARIABLES, count))
+        multiplier = np.zeros((len(edges), 2, VARIABLES, interval_count))
         multiplier[:, 0, 0] = self._buy
         multiplier[:, 1, 0] = -self._buy
         return EdgeIterate(average=average, multiplier=multiplier)
@@ -304,12 +309,14 @@ class EdgeNeighbours:
         """
         edges, relaxation = self.edges, self.agreement.settings.relaxation
         penalty = self.agreement.penalty[:, :, np.newaxis]
-        stiff = self.agreement.stiffness[:, :2, np.newaxis]
-        targets, parent = self._targets(iterate)
-        setpoints, answer = self._local.solve(targets, np.zeros((len(edges.tree), 2, 1)))
-        flow = parent[:, :2] - answer.price[edges.parent] / stiff
-        upper = np.concatenate([flow, answer.voltage[edges.parent][:, np.newaxis]], axis=1)
-        copies = np.stack([answer.own[edges.child], upper], axis=1)
+        flow_penalty = self.agreement.stiffness[:, :2, np.newaxis]
+        targets, parent_targets = self._targets(iterate)
+        setpoints, solution = self._local.solve(targets, np.zeros((len(edges.tree), 2, 1)))
+        flow = parent_targets[:, :2] - solution.price[edges.parent] / flow_penalty
+        parent_copies = np.concatenate(
+            [flow, solution.voltage[edges.parent][:, np.newaxis]], axis=1
+        )
+        copies = np.stack([solution.own[edges.child], parent_copies], axis=1)
         self._iteration += 1
         history_length = len(self._pasts[0]) + 1 if self.agreement.settings.memory > 1 else 0
         self.rows.append((min(history_length, self.agreement.settings.memory), 1))
@@ -319,19 +326,19 @@ class EdgeNeighbours:
         relaxed = relaxation * copies + (1.0 - relaxation) * iterate.average[:, np.newaxis]
         average = (relaxed[:, 0] + relaxed[:, 1]) / 2.0
         update = penalty[:, np.newaxis] * (relaxed - average[:, np.newaxis])
-        after = EdgeIterate(average=average, multiplier=iterate.multiplier + update)
-        return EdgeStep(after, setpoints, copies, answer)
+        next_iterate = EdgeIterate(average=average, multiplier=iterate.multiplier + update)
+        return EdgeStep(next_iterate, setpoints, copies, solution)
 
     def _apply_tampering(self, bus: int, tamper: Tamper, copies: Floats) -> bool:
         """Replace a site's copies by its tampered message, and return whether it sent one."""
-        edge, below = self.edges.of_bus[bus], self._below[bus]
+        edge, child_edges = self.edges.of_bus[bus], self._below[bus]
         parent_copies = copies[edge, 0] if edge >= 0 else np.zeros_like(copies[0, 0])
-        message = tamper(EdgeCopies(self._iteration, parent_copies.copy(), copies[below, 1]))
+        message = tamper(EdgeCopies(self._iteration, parent_copies.copy(), copies[child_edges, 1]))
         if message is None:
             return False
         if edge >= 0:
             copies[edge, 0] = message.own
-        copies[below, 1] = message.below
+        copies[child_edges, 1] = message.below
         return True
 
     def advance(self, iterate: EdgeIterate, last_step: EdgeStep) -> EdgeIterate:
@@ -342,34 +349,36 @@ class EdgeNeighbours:
         if self.agreement.settings.memory == 1:
             return last_step.after
         buses = range(len(self._pasts))
-        rows = np.array(
+        inner_products = np.array(
             [
                 self._pasts[b].push(self._point(iterate, b), self._point(last_step.after, b))
                 for b in buses
             ]
         )
-        weights = self._mixer.weights(self.edges.up(rows)[self.edges.tree.root])
-        self.rows[-1] = (rows.shape[1], len(weights))
-        count = len(self._buy)
-        points = [
-            past.mix(weights, count) if len(weights) else past.retreat(count)
-            for past in self._pasts
+        weights = self._mixer.weights(self.edges.up(inner_products)[self.edges.tree.root])
+        self.rows[-1] = (inner_products.shape[1], len(weights))
+        interval_count = len(self._buy)
+        site_iterates = [
+            history.mix(weights, interval_count)
+            if len(weights)
+            else history.retreat(interval_count)
+            for history in self._pasts
         ]
         multiplier = np.empty_like(iterate.multiplier)
-        for bus, point in enumerate(points):
-            multiplier[self._below[bus], 1] = point.below_multiplier
-        multiplier[:, 0] = [points[bus].multiplier for bus in self.edges.child]
-        average = np.array([points[bus].average for bus in self.edges.child])
+        for bus, site_iterate in enumerate(site_iterates):
+            multiplier[self._below[bus], 1] = site_iterate.below_multiplier
+        multiplier[:, 0] = [site_iterates[bus].multiplier for bus in self.edges.child]
+        average = np.array([site_iterates[bus].average for bus in self.edges.child])
         return EdgeIterate(average=average, multiplier=multiplier)
 
     def _point(self, iterate: EdgeIterate, bus: int) -> Point:
-        edge, below = self.edges.of_bus[bus], self._below[bus]
+        edge, child_edges = self.edges.of_bus[bus], self._below[bus]
         zeros = np.zeros_like(iterate.average[0])
         return Point(
             average=iterate.average[edge] if edge >= 0 else zeros,
             multiplier=iterate.multiplier[edge, 0] if edge >= 0 else zeros,
-            below=iterate.average[below],
-            below_multiplier=iterate.multiplier[below, 1],
+            below=iterate.average[child_edges],
+            below_multiplier=iterate.multiplier[child_edges, 1],
             demand=zeros[:2],
             demand_multiplier=zeros[:2],
         )
@@ -377,9 +386,9 @@ class EdgeNeighbours:
     def residuals(self, iterate: EdgeIterate, last_step: EdgeStep) -> tuple[float, float, float]:
         """Return the primal residual, the largest change of an average, and the dual residual."""
         primal = float(np.abs(last_step.copies[:, 0] - last_step.copies[:, 1]).max())
-        moved = np.abs(last_step.after.average - iterate.average)
+        average_change = np.abs(last_step.after.average - iterate.average)
         penalty = self.agreement.penalty[:, :2, np.newaxis]
-        return primal, float(moved.max()), float((penalty * moved[:, :2]).max())
+        return primal, float(average_change.max()), float((penalty * average_change[:, :2]).max())
 
 
 def plan_edge(
@@ -390,7 +399,7 @@ def plan_edge(
     tamper: Mapping[int, Tamper] | None = None,
     local_of: LocalOf | None = None,
 ) -> Coordination:
-    """Plan a day by consensus ADMM between neighbours, as published.
+    """Plan a day by consensus ADMM between neighbours, as in [Sun 2024].
 
     Parameters
     ----------
@@ -408,36 +417,36 @@ def plan_edge(
     Returns
     -------
     Coordination
-        ``setpoints`` holds the sites' true solutions, and ``warm`` is a :class:`NeighbourState`
-        with the final averages and multipliers. The status is ABORTED if a site stopped responding,
-        in which case the history ends with the previous iteration.
+        ``setpoints`` holds the sites' true solutions, and ``warm`` is a
+        :class:`NeighbourState` with the final averages and multipliers. The status is ABORTED if a
+        site stopped responding, in which case the history ends with the previous iteration.
     """
     with ThreadPoolExecutor() as pool:
-        neighbours = EdgeNeighbours(day, limits, settings, pool, tamper, local_of)
-        iterate, last_step = neighbours.open(), None
+        admm = EdgeNeighbours(day, limits, settings, pool, tamper, local_of)
+        iterate, last_step = admm.open(), None
         history: list[Progress] = []
         status = RunStatus.ITERATION_LIMIT
         try:
             while len(history) < settings.iteration_count_max:
-                next_step = neighbours.step(iterate)
+                next_step = admm.step(iterate)
                 if next_step is None:
                     status = RunStatus.ABORTED
                     break
                 last_step = next_step
-                primal, moved, dual = neighbours.residuals(iterate, last_step)
+                primal, average_change, dual = admm.residuals(iterate, last_step)
                 cost = day.cost(last_step.setpoints)
                 history.append(Progress(len(history) + 1, primal, dual, cost))
                 if progress is not None:
                     progress(history[-1])
-                if max(primal, moved) <= settings.tolerance:
+                if max(primal, average_change) <= settings.tolerance:
                     status = RunStatus.CONVERGED
                     break
-                iterate = neighbours.advance(iterate, last_step)
+                iterate = admm.advance(iterate, last_step)
         except Interrupted:
             status = RunStatus.ABORTED
         except Infeasible:
             status = RunStatus.INFEASIBLE
-    return _edge_outcome(day, neighbours, status, last_step, tuple(history))
+    return _edge_outcome(day, admm, status, last_step, tuple(history))
 
 
 def _edge_outcome(
@@ -449,7 +458,7 @@ def _edge_outcome(
 ) -> Coordination:
     edges, sizes = neighbours.edges, neighbours.rows[: len(history)]
     is_finished = status in (RunStatus.CONVERGED, RunStatus.ITERATION_LIMIT)
-    messages, size = edge_traffic(
+    message_count, byte_count = edge_traffic(
         len(edges), day.interval_count, sizes, status if is_finished else ""
     )
     if last_step is None or status is RunStatus.INFEASIBLE:
@@ -460,8 +469,8 @@ def _edge_outcome(
             price_p=price,
             price_q=np.zeros_like(price),
             history=history,
-            message_count=messages,
-            byte_count=size,
+            message_count=message_count,
+            byte_count=byte_count,
         )
     state = NeighbourState(
         child=edges.child,
@@ -477,7 +486,7 @@ def _edge_outcome(
         price_p=last_step.answer.price[:, 0],
         price_q=last_step.answer.price[:, 1],
         history=history,
-        message_count=messages,
-        byte_count=size,
+        message_count=message_count,
+        byte_count=byte_count,
         warm=state,
     )

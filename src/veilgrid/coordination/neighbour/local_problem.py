@@ -2,8 +2,12 @@
 
 Each site is a junction of its edges: the inflow from the parent equals its net demand plus the
 outflow to the children. The edge terms are quadratic and are eliminated analytically. This leaves a
-quadratic in the net demand, ``(d + outflow - aim)' stiffness (d + outflow - aim) / 2``, with a
-constant 2 x 2 matrix ``stiffness`` per site [coordination 11.2].
+quadratic in the net demand, ``(d + outflow - target)' H (d + outflow - target) / 2``, with a
+constant 2 x 2 matrix ``H`` per site [coordination 11.2].
+
+In array shapes, ``flow=2`` is active and reactive power, and ``variable`` is the coupling variables
+of an edge: the two flows and the parent's squared voltage. The *rating polygon* approximates the
+circle that a branch's rating defines in the P-Q plane.
 """
 
 from dataclasses import dataclass
@@ -140,46 +144,49 @@ class Junctions:
     def pull(self) -> Floats:
         """Hessian in the flow from the parent, (site, 2, 2)."""
         outer = self.impedance[:, :, np.newaxis] * self.impedance[:, np.newaxis, :]
-        pull = self.drop_penalty[:, np.newaxis, np.newaxis] * outer
-        pull[:, 0, 0] += self.penalty[:, 0]
-        pull[:, 1, 1] += self.penalty[:, 1]
-        return np.asarray(pull)
+        hessian = self.drop_penalty[:, np.newaxis, np.newaxis] * outer
+        hessian[:, 0, 0] += self.penalty[:, 0]
+        hessian[:, 1, 1] += self.penalty[:, 1]
+        return np.asarray(hessian)
 
     @cached_property
     def inverse_penalty(self) -> Floats:
-        """Inverse of :attr:`pull`, (site, 2, 2)."""
+        """Inverse of :attr:`inflow_hessian`, (site, 2, 2)."""
         return np.asarray(np.linalg.inv(self.pull))
 
     @cached_property
     def stiffness(self) -> Floats:
         """Hessian in the net demand while no limit binds, (site, 2, 2)."""
-        compliance = self.inverse_penalty.copy()
-        compliance[:, 0, 0] += self.slack[:, 0]
-        compliance[:, 1, 1] += self.slack[:, 1]
-        return np.asarray(np.linalg.inv(compliance))
+        inverse_hessian = self.inverse_penalty.copy()
+        inverse_hessian[:, 0, 0] += self.slack[:, 0]
+        inverse_hessian[:, 1, 1] += self.slack[:, 1]
+        return np.asarray(np.linalg.inv(inverse_hessian))
 
     def aim(self, targets: Targets) -> Floats:
         """Return the inflow that minimises the edge penalties, (site, flow=2, interval)."""
         drop = (targets.own[:, 2] - targets.voltage) * self.drop_penalty[:, np.newaxis]
-        push = self.penalty[:, :2, np.newaxis] * targets.own[:, :2]
-        push = push + self.impedance[:, :, np.newaxis] * drop[:, np.newaxis]
-        return _matvec(self.inverse_penalty, push)
+        weighted_target = self.penalty[:, :2, np.newaxis] * targets.own[:, :2]
+        weighted_target = weighted_target + self.impedance[:, :, np.newaxis] * drop[:, np.newaxis]
+        return _matvec(self.inverse_penalty, weighted_target)
 
     def solve_unconstrained(self, targets: Targets, demand: Floats) -> LocalSolution:
         """Return the optimal copies for net demands (site, flow=2, interval), ignoring limits."""
-        aim = self.aim(targets)
-        price = _matvec(self.stiffness, demand + targets.outflow - aim)
-        flow = aim + _matvec(self.inverse_penalty, price)
+        target_inflow = self.aim(targets)
+        price = _matvec(self.stiffness, demand + targets.outflow - target_inflow)
+        flow = target_inflow + _matvec(self.inverse_penalty, price)
         return self._voltages(targets, flow, price, demand)
 
     def _voltages(
         self, targets: Targets, flow: Floats, price: Floats, demand: Floats
     ) -> LocalSolution:
         drop = self.drop(flow)
-        parent_penalty, below = self.penalty[:, 2, np.newaxis], self.voltage_penalty[:, np.newaxis]
-        voltage = (parent_penalty * (targets.own[:, 2] - drop) + below * targets.voltage) / (
-            parent_penalty + below
+        parent_penalty, child_penalty = (
+            self.penalty[:, 2, np.newaxis],
+            self.voltage_penalty[:, np.newaxis],
         )
+        voltage = (
+            parent_penalty * (targets.own[:, 2] - drop) + child_penalty * targets.voltage
+        ) / (parent_penalty + child_penalty)
         copies = np.stack([flow[:, 0], flow[:, 1], voltage + drop], axis=1)
         return LocalSolution(copies, voltage, price, demand)
 
@@ -202,23 +209,27 @@ class Junctions:
 
     def solve_with_limits(self, targets: Targets, demand: Floats) -> LocalSolution:
         """Return the optimal copies for given net demands, subject to the limits."""
-        free = self.solve_unconstrained(targets, demand)
-        is_violated = self.excess(free) > 0.0
+        unconstrained = self.solve_unconstrained(targets, demand)
+        is_violated = self.excess(unconstrained) > 0.0
         if not bool(is_violated.any()):
-            return free
-        edge_copies, voltage, price = free.own.copy(), free.voltage.copy(), free.price.copy()
+            return unconstrained
+        edge_copies, voltage, price = (
+            unconstrained.own.copy(),
+            unconstrained.voltage.copy(),
+            unconstrained.price.copy(),
+        )
         for site in np.flatnonzero(is_violated.any(axis=1)):
             intervals = np.flatnonzero(is_violated[site])
-            part = Targets(
+            site_targets = Targets(
                 targets.own[site][:, intervals],
                 targets.outflow[site][:, intervals],
                 targets.voltage[site][intervals],
             )
-            copies, level, cost = self._solve_constrained(
-                int(site), part, demand[site][:, intervals]
+            copies, squared_voltage, site_price = self._solve_constrained(
+                int(site), site_targets, demand[site][:, intervals]
             )
-            edge_copies[site][:, intervals], voltage[site][intervals] = copies, level
-            price[site][:, intervals] = cost
+            edge_copies[site][:, intervals], voltage[site][intervals] = copies, squared_voltage
+            price[site][:, intervals] = site_price
         return LocalSolution(edge_copies, voltage, price, demand)
 
     def _solve_constrained(
@@ -229,43 +240,50 @@ class Junctions:
         ``targets`` and ``demand`` are those of one site, without the site axis.
         """
         penalty, impedance = self.penalty[site], self.impedance[site]
-        below, slack = float(self.voltage_penalty[site]), self.slack[site]
-        is_leaf = not bool(slack.any())
+        child_penalty, child_inverse_penalty = float(self.voltage_penalty[site]), self.slack[site]
+        is_leaf = not bool(child_inverse_penalty.any())
         # The squared voltage is eliminated while it is free, or else fixed at the violated limit.
         fixed_voltage = np.full(demand.shape[1], np.nan)
         for _ in range(2):
-            free = np.isnan(fixed_voltage)
-            weight = np.where(free, self.drop_penalty[site], penalty[2])
-            aim = targets.own[2] - np.where(free, targets.voltage, fixed_voltage)
+            is_free = np.isnan(fixed_voltage)
+            weight = np.where(is_free, self.drop_penalty[site], penalty[2])
+            target_drop = targets.own[2] - np.where(is_free, targets.voltage, fixed_voltage)
             hessian = weight[:, np.newaxis, np.newaxis] * np.multiply.outer(impedance, impedance)
-            linear = penalty[:2, np.newaxis] * targets.own[:2] + np.outer(impedance, weight * aim)
+            linear = penalty[:2, np.newaxis] * targets.own[:2] + np.outer(
+                impedance, weight * target_drop
+            )
             hessian = hessian + np.diag(penalty[:2])
             if is_leaf:
                 flow = demand
             else:
-                joint = 1.0 / slack
-                hessian = hessian + np.diag(joint)
-                linear = linear + joint[:, np.newaxis] * (demand + targets.outflow)
+                outflow_penalty = 1.0 / child_inverse_penalty
+                hessian = hessian + np.diag(outflow_penalty)
+                linear = linear + outflow_penalty[:, np.newaxis] * (demand + targets.outflow)
                 flow = polygon_minimum(hessian, linear, float(self.reach[site]))
             drop = impedance @ flow
-            best = (penalty[2] * (targets.own[2] - drop) + below * targets.voltage) / (
-                penalty[2] + below
+            free_voltage = (
+                penalty[2] * (targets.own[2] - drop) + child_penalty * targets.voltage
+            ) / (penalty[2] + child_penalty)
+            squared_voltage = np.where(is_free, free_voltage, fixed_voltage)
+            is_too_low, is_too_high = (
+                squared_voltage < self.squared_min,
+                squared_voltage > self.squared_max,
             )
-            level = np.where(free, best, fixed_voltage)
-            low, high = level < self.squared_min, level > self.squared_max
-            if not bool((low | high).any()):
+            if not bool((is_too_low | is_too_high).any()):
                 break
             fixed_voltage = np.where(
-                low, self.squared_min, np.where(high, self.squared_max, fixed_voltage)
+                is_too_low, self.squared_min, np.where(is_too_high, self.squared_max, fixed_voltage)
             )
-        level = np.clip(level, self.squared_min, self.squared_max)
-        copies = np.stack([flow[0], flow[1], level + drop])
+        squared_voltage = np.clip(squared_voltage, self.squared_min, self.squared_max)
+        copies = np.stack([flow[0], flow[1], squared_voltage + drop])
         if is_leaf:
-            pull = penalty[2] * (copies[2] - targets.own[2])
-            price = penalty[:2, np.newaxis] * (flow - targets.own[:2]) + np.outer(impedance, pull)
+            voltage_gradient = penalty[2] * (copies[2] - targets.own[2])
+            price = penalty[:2, np.newaxis] * (flow - targets.own[:2]) + np.outer(
+                impedance, voltage_gradient
+            )
         else:
-            price = (targets.outflow + demand - flow) / slack[:, np.newaxis]
-        return copies, level, price
+            price = (targets.outflow + demand - flow) / child_inverse_penalty[:, np.newaxis]
+        return copies, squared_voltage, price
 
 
 def _matvec(matrix: Floats, vector: Floats) -> Floats:
@@ -304,25 +322,27 @@ def polygon_minimum(hessian: Floats, linear: Floats, reach: float) -> Floats:
         The minimiser. If the unconstrained one is outside, this is the best point on the sides.
     """
     solved = np.linalg.solve(hessian, linear.T[:, :, np.newaxis])
-    inside: Floats = np.asarray(solved[:, :, 0].T, dtype=np.float64)
+    unconstrained: Floats = np.asarray(solved[:, :, 0].T, dtype=np.float64)
     if not np.isfinite(reach):
-        return inside
+        return unconstrained
     invariant(reach >= 0.0, "a rating is not negative")
     normal = polygon()
-    outside = np.flatnonzero((normal @ inside).max(axis=0) > reach)
+    outside = np.flatnonzero((normal @ unconstrained).max(axis=0) > reach)
     if not len(outside):
-        return inside
-    along = np.stack([-normal[:, 1], normal[:, 0]], axis=1)
-    half = reach * np.tan(np.pi / POLYGON_SIDES)
-    part, aim = hessian[outside], linear[:, outside]
-    foot = reach * normal
-    curvature = np.einsum("si,tij,sj->st", along, part, along)
-    slope = along @ aim - np.einsum("si,tij,sj->st", along, part, foot)
-    step = np.clip(slope / curvature, -half, half)
-    points = foot[:, :, np.newaxis] + along[:, :, np.newaxis] * step[:, np.newaxis]
-    value = 0.5 * np.einsum("sit,tij,sjt->st", points, part, points)
-    value -= np.einsum("it,sit->st", aim, points)
+        return unconstrained
+    tangent = np.stack([-normal[:, 1], normal[:, 0]], axis=1)
+    half_side = reach * np.tan(np.pi / POLYGON_SIDES)
+    outside_hessian, outside_linear = hessian[outside], linear[:, outside]
+    midpoint = reach * normal
+    curvature = np.einsum("si,tij,sj->st", tangent, outside_hessian, tangent)
+    slope = tangent @ outside_linear - np.einsum(
+        "si,tij,sj->st", tangent, outside_hessian, midpoint
+    )
+    step = np.clip(slope / curvature, -half_side, half_side)
+    points = midpoint[:, :, np.newaxis] + tangent[:, :, np.newaxis] * step[:, np.newaxis]
+    value = 0.5 * np.einsum("sit,tij,sjt->st", points, outside_hessian, points)
+    value -= np.einsum("it,sit->st", outside_linear, points)
     best = value.argmin(axis=0)
-    result = inside.copy()
+    result = unconstrained.copy()
     result[:, outside] = points[best, :, np.arange(len(outside))].T
     return result

@@ -1,4 +1,8 @@
-"""The solver for the consensus subproblems of a group of sites."""
+"""The solver for the consensus subproblems of a group of sites.
+
+A flexible site first solves a *reduced* problem that ignores the limits of its bus and branch. If
+the solution violates one, the site switches to the *constrained* problem, which includes them.
+"""
 
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
@@ -64,8 +68,8 @@ class LocalProblems:
         self._fixed = [np.clip(0.0, site.lower, site.upper) for site in sites]
         self._demand = np.stack(
             [
-                choice.load - np.stack([choice.inject_p @ x, choice.inject_q @ x])
-                for choice, x in zip(self._choices, self._fixed, strict=True)
+                problem.load - np.stack([problem.inject_p @ x, problem.inject_q @ x])
+                for problem, x in zip(self._choices, self._fixed, strict=True)
             ]
         )
         self._mixed = _plus_identity(terms.junctions.stiffness, terms.demand_penalty)
@@ -75,13 +79,13 @@ class LocalProblems:
         self._programs = {k: self._program(k) for k, site in enumerate(sites) if site.is_flexible}
 
     def _program(self, k: int) -> LocalProgram:
-        terms, choice = self._terms, self._choices[k]
+        terms, problem = self._terms, self._choices[k]
         if k not in self._root:
-            return LocalProgram(choice, self._mixed[k], terms.scale, terms.tolerance)
-        stiffness = np.zeros((2, 2))
-        stiffness[0, 0] = 1.0 / terms.junctions.slack[k, 0]
-        widened = with_exchange(choice, *terms.tariff)
-        return LocalProgram(widened, stiffness, terms.scale, terms.tolerance)
+            return LocalProgram(problem, self._mixed[k], terms.scale, terms.tolerance)
+        demand_hessian = np.zeros((2, 2))
+        demand_hessian[0, 0] = 1.0 / terms.junctions.slack[k, 0]
+        trading_problem = with_exchange(problem, *terms.tariff)
+        return LocalProgram(trading_problem, demand_hessian, terms.scale, terms.tolerance)
 
     def solve(self, targets: Targets, demand_targets: Floats) -> tuple[list[Floats], LocalSolution]:
         """Solve all local problems.
@@ -95,14 +99,19 @@ class LocalProblems:
         """
         terms, junctions = self._terms, self._terms.junctions
         setpoints, demand = list(self._fixed), self._demand.copy()
-        aim = junctions.aim(targets) - targets.outflow
-        free = [k for k in self._programs if k not in self._constrained and k not in self._root]
+        target_demand = junctions.aim(targets) - targets.outflow
+        unconstrained = [
+            k for k in self._programs if k not in self._constrained and k not in self._root
+        ]
 
         def solve_reduced(k: int) -> Floats:
-            pull = junctions.stiffness[k] @ aim[k] + terms.demand_penalty[k] * demand_targets[k]
-            return self._programs[k].solve(np.linalg.solve(self._mixed[k], pull))
+            weighted_target = (
+                junctions.stiffness[k] @ target_demand[k]
+                + terms.demand_penalty[k] * demand_targets[k]
+            )
+            return self._programs[k].solve(np.linalg.solve(self._mixed[k], weighted_target))
 
-        for k, x in zip(free, self._map_sites(solve_reduced, free), strict=True):
+        for k, x in zip(unconstrained, self._map_sites(solve_reduced, unconstrained), strict=True):
             setpoints[k], demand[k] = x, self._programs[k].demand(x)
         solution = junctions.solve_unconstrained(targets, demand)
         is_violated = (junctions.excess(solution) > 0.0).any(axis=1)
@@ -163,28 +172,35 @@ class LocalProblems:
 
     def _exchange(self, k: int, targets: Targets, solution: LocalSolution) -> Floats:
         """Solve the substation's problem, write it into ``solution`` and return the set-points."""
-        joint = 1.0 / self._terms.junctions.slack[k, 0]
+        outflow_penalty = 1.0 / self._terms.junctions.slack[k, 0]
         tariff, outflow = self._terms.tariff, targets.outflow[k]
         setpoints = self._fixed[k]
         demand = self._demand[k]
         if k in self._programs:
             variables = self._programs[k].solve(-outflow)
-            traded = 2 * len(tariff.buy)
-            setpoints, trade = variables[:-traded], variables[-traded:]
-            choice = self._choices[k]
-            demand = choice.load - np.stack(
-                [choice.inject_p @ setpoints, choice.inject_q @ setpoints]
+            trade_variable_count = 2 * len(tariff.buy)
+            setpoints, trade = variables[:-trade_variable_count], variables[-trade_variable_count:]
+            problem = self._choices[k]
+            demand = problem.load - np.stack(
+                [problem.inject_p @ setpoints, problem.inject_q @ setpoints]
             )
             total = demand[0] + outflow[0]
             exchange = trade[: len(tariff.buy)] - trade[len(tariff.buy) :]
         else:
             total = demand[0] + outflow[0]
-            least, most = total - tariff.buy / joint, total - tariff.sell / joint
-            exchange = np.where(least > 0.0, least, np.where(most < 0.0, most, 0.0))
+            exchange_if_importing, exchange_if_exporting = (
+                total - tariff.buy / outflow_penalty,
+                total - tariff.sell / outflow_penalty,
+            )
+            exchange = np.where(
+                exchange_if_importing > 0.0,
+                exchange_if_importing,
+                np.where(exchange_if_exporting < 0.0, exchange_if_exporting, 0.0),
+            )
         solution.own[k] = 0.0
         solution.demand[k] = demand
         solution.voltage[k] = self._terms.tree.slack_voltage_pu**2
-        solution.price[k] = np.stack([joint * (total - exchange), np.zeros(len(total))])
+        solution.price[k] = np.stack([outflow_penalty * (total - exchange), np.zeros(len(total))])
         return np.asarray(setpoints, dtype=np.float64)
 
 

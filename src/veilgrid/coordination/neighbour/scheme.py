@@ -1,8 +1,8 @@
 """Scheme ``neighbour``: coordination along the edges of the tree, computed in one process.
 
 The default form runs the loop of exchange ADMM and estimates the traffic of doing so with sums over
-subtrees; no message protocol runs. In the published form, consensus ADMM, the two ends of each edge
-average their copies of flow and voltage [model 4; coordination 11.1].
+subtrees; no message protocol runs. In the alternative form, the consensus ADMM of [Sun 2024], the
+two ends of each edge average their copies of flow and voltage [model 4; coordination 11.1].
 """
 
 from collections.abc import Mapping
@@ -43,7 +43,7 @@ class NeighbourSettings(ExchangeSettings):
     apart_max: float = 1e-3
 
     def at(self, day: Day) -> "NeighbourSettings":
-        """Return the settings with ``apart_max`` converted to the day's per-unit system."""
+        """Return the settings with ``deviation_max`` converted to the day's per-unit system."""
         return replace(self, apart_max=self.apart_max * min(1.0, 1.0 / day.network.base_mva))
 
 
@@ -75,7 +75,8 @@ def plan_neighbour(
     day
         The day to plan.
     limits
-        The network limits. In the default form, the plan satisfies them to within ``excess_max``.
+        The network limits. In the default form, the plan satisfies them to within
+        ``violation_max``.
     settings
         The settings, or ``None`` for the defaults. :class:`EdgeSettings` selects consensus ADMM.
     start
@@ -91,8 +92,8 @@ def plan_neighbour(
     Returns
     -------
     Coordination
-        With consensus ADMM, ``warm`` is a :class:`NeighbourState`. The status is ABORTED if a site
-        stopped responding.
+        With consensus ADMM, ``warm`` is a :class:`NeighbourState`. The status is ABORTED if a
+        site stopped responding.
 
     Raises
     ------
@@ -103,10 +104,10 @@ def plan_neighbour(
         return central(day, limits)
     if isinstance(settings, EdgeSettings):
         return plan_edge(day, limits, settings, progress, tamper)
-    invariant(not tamper, "sites tamper in the published form only")
+    invariant(not tamper, "only consensus ADMM supports tampering")
     scaled_settings = (settings or NeighbourSettings()).at(day)
-    metric = Metric.of(day, limits, scaled_settings.penalty, scaled_settings.evenness)
+    penalties = Metric.of(day, limits, scaled_settings.penalty, scaled_settings.evenness)
     with ThreadPoolExecutor() as pool:
-        solver = sites or LocalSites(day, metric, pool)
-        run = coordinate(day, limits, metric, solver, scaled_settings, start, progress)
+        solver = sites or LocalSites(day, penalties, pool)
+        run = coordinate(day, limits, penalties, solver, scaled_settings, start, progress)
     return counted(day, limits, run)

@@ -7,7 +7,7 @@ from veilgrid.grid.network import Floats
 
 
 def octets_of(values: npt.ArrayLike) -> bytes:
-    """Write an array as little-endian doubles."""
+    """Encode an array as little-endian doubles."""
     return np.ascontiguousarray(values, dtype="<f8").tobytes()
 
 
@@ -24,11 +24,11 @@ def decode_checked_doubles(data: bytes, *shape: int) -> Floats | None:
     if len(data) % 8:
         return None
     flat = decode_doubles(data)
-    known = int(np.prod([length for length in shape if length >= 0]))
+    known_size = int(np.prod([length for length in shape if length >= 0]))
     if -1 in shape:
-        if known == 0 or len(flat) % known:
+        if known_size == 0 or len(flat) % known_size:
             return None
-    elif len(flat) != known:
+    elif len(flat) != known_size:
         return None
     if not bool(np.isfinite(flat).all()):
         return None

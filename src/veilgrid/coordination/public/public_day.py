@@ -29,9 +29,11 @@ class PublicDay:
         The network, the tariff, and the penalties derived from the connections' rated ranges.
     shapes
         The sparsity pattern of each site's problem, by bus.
-    turnover_min : price units
+    turnover_min : multiples of the price unit of the public parameters
         The smallest denominator of relative gaps. It is rounded to a power of two because it
         depends on the loads of all sites.
+    flexible
+        The buses of the sites that have flexible devices.
     """
 
     register: Register
@@ -43,12 +45,12 @@ class PublicDay:
     @classmethod
     def of(cls, day: Day, limits: Limits, settings: ExchangeSettings = SETTINGS) -> "PublicDay":
         """Extract the public part of a day."""
-        metric = Metric.of(day, limits, settings.penalty, settings.evenness)
-        members = list(day.flexible)
+        penalties = Metric.of(day, limits, settings.penalty, settings.evenness)
+        flexible_buses = list(day.flexible)
         inverse_penalty_p, inverse_penalty_q = np.zeros(len(day.sites)), np.zeros(len(day.sites))
-        inverse_penalty_p[members] = 1.0 / metric.active
-        if bool((metric.reactive > 0.0).all()):
-            inverse_penalty_q[members] = 1.0 / metric.reactive
+        inverse_penalty_p[flexible_buses] = 1.0 / penalties.active
+        if bool((penalties.reactive > 0.0).all()):
+            inverse_penalty_q[flexible_buses] = 1.0 / penalties.reactive
         low, high = (
             None if limit is None else limit / limits.tree.base_pu
             for limit in day.network.voltage_limits_pu

@@ -1,9 +1,13 @@
-"""The public parameters of a sealed day: network, tariff and fixed-point scales [sealed 2].
+"""The public parameters of a day under MPC: network, tariff and fixed-point scales [sealed 2].
 
 All secret-shared numbers are fixed-point integers. Power has a resolution of ``2**-32`` per-unit,
 prices of ``2**-32`` price units, and network coefficients of ``2**-30``. The values before rounding
 are identical on every processor (:mod:`veilgrid.coordination.deterministic_float`), and parties
 compare their digest before they share anything.
+
+The *price unit* is the highest tariff rounded up to a power of two. A site's ADMM *state* is its
+net demand plus the price divided by the penalty. A *row* is one network constraint of
+:class:`Limits`.
 """
 
 import hashlib
@@ -66,7 +70,15 @@ COEFFICIENT_MIN: Final = 1e-6
 
 
 _NETWORK_CACHES: Final = frozenset(
-    {"_injected", "_rows", "_voltage_bounds", "charging_flow", "impedances", "members", "unit"}
+    {
+        "_rows",
+        "_shunt_injection",
+        "_voltage_bounds",
+        "charging_flow",
+        "downstream",
+        "impedances",
+        "price_unit",
+    }
 )
 """The cached properties that depend only on the network and the tariff."""
 
@@ -108,7 +120,7 @@ class Register:
     grain: int = 0
 
     def __post_init__(self) -> None:
-        invariant(len(self.inverse_penalty_p) == len(self.limits.tree), "one inverse penalty a bus")
+        invariant(len(self.inverse_penalty_p) == len(self.limits.tree), "one penalty per bus")
 
     @property
     def bus_count(self) -> int:
@@ -140,7 +152,7 @@ class Register:
 
     def with_penalty_scaling(self, stiffness: Floats | None) -> "Register":
         """Return a copy whose initial penalties are scaled by ``stiffness``, (interval,)."""
-        return self._copy_with(stiffness=stiffness)
+        return self._share_caches(replace(self, stiffness=stiffness))
 
     def voltage_bounds(self, kind: int) -> Floats:
         """Return the bounds (bus, interval) of lower (0) or upper (1) voltage rows, unscaled."""
@@ -160,15 +172,14 @@ class Register:
 
     def tightened(self, inner: float) -> "Register":
         """Return a copy with the constraint tightening margin ``inner``, in per-unit."""
-        return self._copy_with(inner=inner)
+        return self._share_caches(replace(self, inner=inner))
 
     def with_grain(self, grain: int) -> "Register":
         """Return a copy that reveals prices at another resolution. No matrix depends on it."""
-        return self if grain == self.grain else self._copy_with(grain=grain)
+        return self if grain == self.grain else self._share_caches(replace(self, grain=grain))
 
-    def _copy_with(self, **changes: Any) -> "Register":
-        """Return a modified copy that keeps the cached values of the network and the tariff."""
-        other = replace(self, **changes)
+    def _share_caches(self, other: "Register") -> "Register":
+        """Give a modified copy the cached values of the network and the tariff, and return it."""
         cached = {name: value for name, value in self.__dict__.items() if name in _NETWORK_CACHES}
         other.__dict__.update(cached, prepared=self.prepared, responses=self.responses)
         return other
@@ -203,8 +214,8 @@ class Register:
     @cached_property
     def unit(self) -> float:
         """The price unit: the highest tariff rounded up to a power of two, or 1 if it is 0."""
-        highest = float(np.max(np.maximum(np.abs(self.buy), np.abs(self.sell))))
-        return power_of_two_above(max(highest, 1e-6)) if highest > 0.0 else 1.0
+        tariff_max = float(np.max(np.maximum(np.abs(self.buy), np.abs(self.sell))))
+        return power_of_two_above(max(tariff_max, 1e-6)) if tariff_max > 0.0 else 1.0
 
     @cached_property
     def members(self) -> Floats:
@@ -215,11 +226,11 @@ class Register:
     def impedances(self) -> tuple[Floats, Floats]:
         """Twice the resistance and the reactance that two buses' paths share, (bus, bus) each."""
         tree = self.limits.tree
-        first, second = (
+        resistance, reactance = (
             shared_impedance(tree.parent, tree.order, self.members, impedance)
             for impedance in (tree.resistance_pu, tree.reactance_pu)
         )
-        return first, second
+        return resistance, reactance
 
     def _unscaled(self, number: int) -> tuple[Floats, Floats, float]:
         """Return ``a_p, a_q, bound`` of a row of :class:`Limits`, identically on all processors."""
@@ -294,9 +305,9 @@ class Register:
 
 
 def factors(values: Floats) -> Integers:
-    """Round public coefficients to :data:`FACTOR_BITS` fractional bits."""
+    """Round public coefficients to :data:`COEFFICIENT_BITS` fractional bits."""
     scaled = np.rint(np.asarray(values) * 2.0**FACTOR_BITS)
-    invariant(bool(np.all(np.abs(scaled) < 2.0**62)), "public factors fit 62 bits")
+    invariant(bool(np.all(np.abs(scaled) < 2.0**62)), "public coefficients fit 62 bits")
     return np.asarray(scaled, dtype=np.int64)
 
 

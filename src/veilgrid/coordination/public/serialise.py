@@ -1,8 +1,13 @@
-"""Serialisation of a day's public parameters and of one site's problem."""
+"""Serialisation of a day's public parameters and of one site's problem.
+
+The keys are part of the file format, so some differ from the names of the attributes that they
+hold. For example, ``give_p`` is the inverse penalty of active power, and ``turnover_min`` is the
+smallest denominator of relative optimality gaps.
+"""
 
 import io
 from collections.abc import Mapping
-from dataclasses import asdict
+from dataclasses import asdict, fields
 from typing import Any
 
 import msgspec
@@ -24,9 +29,15 @@ _REGISTER = {
     "give_q": "inverse_penalty_q",
 }
 """The arrays of the public parameters, by their keys in the file."""
-_KEYS = {"shadow_price_max": "strength_max"}
-_NAMES = {key: name for name, key in _KEYS.items()}
-"""The settings whose key in the file differs from their name, and the reverse mapping."""
+_KEYS = {
+    "deviation_max": "apart_max",
+    "penalty_uniformity": "evenness",
+    "shadow_price_max": "strength_max",
+    "tightening_share": "inner_share",
+    "violation_max": "excess_max",
+}
+"""The keys in the file of those settings that are not stored under their name."""
+_NAMES = {_KEYS.get(entry.name, entry.name): entry.name for entry in fields(ExchangeSettings)}
 _TREE = (
     "parent",
     "order",

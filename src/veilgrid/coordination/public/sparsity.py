@@ -1,6 +1,9 @@
 """The public sparsity pattern of a site's optimisation problem.
 
 The kinds of a site's devices are public, but all their parameters are private.
+
+A *bid* is the vector of these private parameters, which the site secret-shares. A *proof* is the
+primal and dual solution with which it shows that its response to the prices is optimal.
 """
 
 from dataclasses import dataclass
@@ -88,7 +91,7 @@ class Shape:
         )
 
     def fixed(self) -> "Shape":
-        """Return the shape of the same site without flexibility, fixed at its fallback."""
+        """Return the shape of the same site without flexibility, which has no variables."""
         no_indices = np.zeros(0, dtype=np.int64)
         no_flags = np.zeros(0, dtype=bool)
         return Shape(
@@ -115,7 +118,10 @@ class Shape:
 
     @cached_property
     def bid_parts(self) -> dict[str, int]:
-        """Return the parts of a bid in order, with their lengths."""
+        """Return the parts of a bid in order, with their lengths.
+
+        ``fallback_*`` describe the site if it is excluded, and ``alone`` is its stand-alone plan.
+        """
         n, m = self.variable_count, self.row_count
         return {
             "load_p": self.interval_count,
@@ -151,7 +157,12 @@ class Shape:
 
     @cached_property
     def proof_parts(self) -> dict[str, int]:
-        """Return the parts of a proof in order, with their lengths."""
+        """Return the parts of a proof in order, with their lengths.
+
+        ``x`` is the plan, and ``point`` is where the quadratic costs are linearised. ``above`` and
+        ``below`` are the multipliers that keep variables or rows above their lower and below their
+        upper bounds.
+        """
         n, m = self.variable_count, self.row_count
         return {
             "x": n,
@@ -174,18 +185,20 @@ def entries_of(site: Site) -> tuple[Integers, Integers, Floats]:
     coo = site.matrix.tocoo()
     positions = zip(coo.col.tolist(), coo.row.tolist(), strict=True)
     entries = dict(zip(positions, coo.data.tolist(), strict=True))
-    windowed = {span.device: span.start for span in site.spans if span.kind in WINDOWED}
-    stored = {span.device: span.start for span in site.spans if span.group == "energy"}
-    first = 0
+    window_starts = {span.device: span.start for span in site.spans if span.kind in WINDOWED}
+    energy_starts = {span.device: span.start for span in site.spans if span.group == "energy"}
+    first_row = 0
     for device, label, count in site.row_names:
         if label in WINDOW_ROWS:
-            for row in range(first, first + count):
+            for row in range(first_row, first_row + count):
                 for interval in range(site.interval_count):
-                    entries.setdefault((windowed[device] + interval, row), 0.0)
+                    entries.setdefault((window_starts[device] + interval, row), 0.0)
         elif label == "stored energy":
             for interval in range(1, count):
-                entries.setdefault((stored[device] + interval - 1, first + interval), 0.0)
-        first += count
+                entries.setdefault(
+                    (energy_starts[device] + interval - 1, first_row + interval), 0.0
+                )
+        first_row += count
     order = sorted(entries)
     pairs = np.array(order, dtype=np.int64).reshape(-1, 2)
     rows, columns = np.ascontiguousarray(pairs[:, 1]), np.ascontiguousarray(pairs[:, 0])
