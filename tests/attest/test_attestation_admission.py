@@ -1,4 +1,4 @@
-"""A validator's assessor: questions repeat, answers count once, what was good can end."""
+"""A validator's evidence verifier: repeated challenges, single-use responses, and expiry."""
 
 import logging
 import os
@@ -49,7 +49,7 @@ def assessor(clock: Clock) -> PolicyAssessor:
 
 
 def shown(assessor: PolicyAssessor, clock: Clock) -> bytes:
-    """Let the process answer, accepted; return the nonce."""
+    """Complete a challenge with valid evidence, and return the nonce."""
     nonce = assessor.ask("site:a", KEY)
     assert nonce is not None
     judged = assessor.judge("site:a", nonce, quote_by(PROVIDER, clock)(KEY, nonce))
@@ -76,7 +76,7 @@ def test_a_question_is_repeated_until_its_answer_is_overdue(
 def test_an_answer_counts_once_and_then_nobody_is_asked(
     assessor: PolicyAssessor, clock: Clock
 ) -> None:
-    """Repeated frames are no replay."""
+    """A retransmitted response is not a replay attack."""
     nonce = shown(assessor, clock)
     assert assessor.judge("site:a", nonce, b"anything") is None
     assert assessor.ask("site:a", KEY) is None
@@ -86,7 +86,7 @@ def test_an_answer_counts_once_and_then_nobody_is_asked(
 def test_an_admission_expires_and_silence_then_rejects(
     assessor: PolicyAssessor, clock: Clock
 ) -> None:
-    """A device that was replaced overnight has to show itself again."""
+    """A device that was replaced overnight has to present new evidence."""
     shown(assessor, clock)
     clock.now_s += 601
     assert assessor.ask("site:a", KEY) is not None
@@ -103,7 +103,7 @@ def test_an_admission_expires_and_silence_then_rejects(
 def test_a_participant_that_was_never_admitted_is_not_rejected_for_silence(
     assessor: PolicyAssessor, clock: Clock
 ) -> None:
-    """He is not let in, and may still come."""
+    """The participant is not admitted, but may still respond later."""
     assessor.ask("site:a", KEY)
     clock.now_s += 61
     assessor.ask("site:a", KEY)
@@ -151,7 +151,7 @@ def test_a_changed_policy_file_counts_at_the_next_question(tmp_path: Path, clock
 
 
 def test_replaced_policies_ask_everybody_again(assessor: PolicyAssessor, clock: Clock) -> None:
-    """An admission is no older than the policy by which it was given."""
+    """A new policy cancels the admissions that were granted under the old one."""
     shown(assessor, clock)
     revoked = Revoked(roots=POLICY.software_roots)
     assessor.replace_policy(msgspec.structs.replace(POLICY, revoked=revoked))

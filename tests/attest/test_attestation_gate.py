@@ -1,4 +1,4 @@
-"""A verifier that asks: each nonce counts once, for one process, for a while."""
+"""Admission control: each nonce is valid once, for one process and for a limited time."""
 
 import logging
 from collections.abc import Iterator
@@ -129,7 +129,7 @@ def test_nonces_differ_and_their_table_is_bounded(gate: Gate) -> None:
 def test_whose_clock_is_an_hour_off_is_admitted(
     gate: Gate, provider: SoftwareProvider, off_s: float
 ) -> None:
-    """A nonce drawn a moment ago proves the age; refused, its host would wait for ever."""
+    """A fresh nonce proves the age. Otherwise a host with a wrong clock is never admitted."""
     nonce = gate.challenge(ONE, KEYS[ONE], NOW_S)
     evidence = provider.quote(binding(KEYS[ONE], nonce), NOW_S + off_s)
     assert gate.admit(ONE, evidence, NOW_S + 1).kind == "software"

@@ -1,4 +1,4 @@
-"""The policy file: strict where it says nothing, every broken rule found at once."""
+"""The policy file has strict defaults, and all its errors are reported at once."""
 
 from pathlib import Path
 
@@ -39,7 +39,7 @@ def test_statuses_of_a_relaunched_domain_can_be_named(status: str) -> None:
 
 
 def test_omitted_keys_have_strict_defaults() -> None:
-    """A forgotten key must not open a door."""
+    """An omitted key must not weaken the policy."""
     policy = parse_policy("format = 1", "policy")
     assert policy == Policy()
     assert not policy.accept_software

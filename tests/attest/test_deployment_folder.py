@@ -1,4 +1,4 @@
-"""The folder that `veilgrid init` writes, and what is refused when it is read."""
+"""The folder that `veilgrid init` writes, and its validation when it is read."""
 
 import json
 import logging
@@ -66,12 +66,12 @@ def test_every_process_can_start_from_what_was_written(made: Path) -> None:
 def test_evidence_is_asked_for_where_there_is_something_to_make_it_with(
     made: Path, tmp_path: Path
 ) -> None:
-    """A production policy without a provider would let nobody in; a process says so at once."""
+    """A production policy without a provider would admit nobody, which is reported at start."""
     assert read_deployment(made / "deployment.toml").attested
     folders = {"production": {"is_software_accepted": False}, "sealed": {"scheme": "sealed"}}
     for name, changes in folders.items():
         scaffold.create(tmp_path / name, plan(**changes))
-        is_asked = name == "sealed"  # Its parties and sites ask each other.
+        is_asked = name == "sealed"  # Its parties and sites challenge each other.
         assert read_deployment(tmp_path / name / "deployment.toml").attested is is_asked
     assert provider_of(read_settings(made / "nodes" / "worker-1.toml")).hardware is False
     with pytest.raises(SetupError, match="software_root"):
@@ -155,7 +155,7 @@ def test_a_process_that_the_directory_does_not_list_does_not_start(made: Path) -
 def test_a_signature_key_that_the_directory_does_not_name_is_refused(
     made: Path, tmp_path: Path
 ) -> None:
-    """Whoever started with an old key would be refused by everybody; here he learns why."""
+    """A node with an old key would be rejected by every peer, so the error explains why."""
     folder = tmp_path / "copy"
     scaffold.create(folder, plan())
     (folder / "keys" / "party-1.seed").replace(folder / "keys" / "party-2.seed")
@@ -195,7 +195,7 @@ def test_a_process_can_be_added(tmp_path: Path) -> None:
 
 
 def test_sealed_keys_open_with_their_root_only(tmp_path: Path) -> None:
-    """A stolen disk without the root is worth nothing."""
+    """A stolen disk is useless without the root."""
     folder, root = tmp_path / "d", tmp_path / "elsewhere" / "root"
     scaffold.create(folder, plan(software_root=root, is_sealed=True))
     settings = read_settings(folder / "nodes" / "party-1.toml")

@@ -1,4 +1,4 @@
-"""Hardware evidence, obtained from stand-ins for configfs-tsm and Gramine."""
+"""Hardware evidence, obtained from mocks of configfs-tsm and Gramine."""
 
 from functools import partial
 from pathlib import Path
@@ -32,7 +32,7 @@ KEY = bytes(32)
 
 @pytest.fixture
 def snp_guest(tmp_path, monkeypatch):
-    """Return a function that creates an SEV-SNP guest whose made-up root is trusted."""
+    """Return a function that creates an SEV-SNP guest whose synthetic root is trusted."""
     monkeypatch.setattr(amd, "inspect", partial(amd.inspect, roots=PLATFORM.roots))
 
     def sign(report_data: bytes) -> bytes:
@@ -135,7 +135,7 @@ def test_a_stale_quote_and_missing_collateral_are_explained(tmp_path, monkeypatc
 
 @pytest.mark.parametrize("kind", ["sgx", "tdx"])
 def test_a_published_intel_quote_verifies_with_downloaded_collateral(tmp_path, monkeypatch, kind):
-    """The stand-in replays a real machine's quote, so the report data has to be that quote's."""
+    """The mock replays a real machine's quote, so the report data has to be that quote's."""
     import dcap_qvl
 
     sample = evidence_samples.SAMPLES[kind]()

@@ -54,7 +54,7 @@ def credentials(folder: Path, node: str) -> Credentials:
 
 
 def contexts(folder: Path, node: str) -> tuple[ssl.SSLContext, ssl.SSLContext]:
-    """What a process holds that has taken up its files at this moment."""
+    """Return the TLS contexts of a process that loads its files at this moment."""
     mine = credentials(folder, node)
     return mine.server_context(), mine.client_context()
 
@@ -77,7 +77,7 @@ def is_trusted(server: ssl.SSLContext, client: ssl.SSLContext) -> bool:
 
 
 def test_rotated_certificates_work_with_those_that_were_not_taken_up_yet(folder: Path) -> None:
-    """No moment at which two processes refuse each other."""
+    """At no moment of the rotation do two processes reject each other."""
     before = {node: contexts(folder, node) for node in ("party-1", "party-2")}
     key = (folder / "keys" / "party-1.key").read_bytes()
     seed = (folder / "keys" / "party-1.seed").read_bytes()
@@ -92,7 +92,7 @@ def test_rotated_certificates_work_with_those_that_were_not_taken_up_yet(folder:
 
 
 def test_an_authority_is_replaced_without_a_moment_of_distrust(folder: Path) -> None:
-    """Whichever of two processes has taken up its files already, at every step."""
+    """At every step, it does not matter which of two processes has reloaded its files."""
     nodes = ("party-1", "party-2")
     lives = {node: [contexts(folder, node)] for node in nodes}
     first = lives["party-1"][0]
@@ -112,7 +112,7 @@ def test_an_authority_is_replaced_without_a_moment_of_distrust(folder: Path) -> 
 
 @pytest.mark.parametrize("steps", [["switch"], ["retire"], ["introduce", "introduce"]])
 def test_steps_in_another_order_are_refused(folder: Path, steps: list[str]) -> None:
-    """Retiring first would leave nobody whom anybody trusts."""
+    """Retiring the old key first would leave no trusted key."""
     *before, last = steps
     for step in before:
         answer("key", "authority", folder, "--step", step)
@@ -274,7 +274,7 @@ def test_published_evidence_passes_through_the_verb(tmp_path: Path) -> None:
 def test_evidence_that_is_bound_to_nothing_is_not_looked_at(
     folder: Path, options: list[str], count: int
 ) -> None:
-    """A verdict without a question would accept what somebody else was told yesterday."""
+    """Verification without a challenge would accept replayed evidence."""
     path = answer("key", "attest", folder, "party-1", "--nonce", NONCE)["path"]
     fields = [str(folder / "attestation.toml") if item == "P" else item for item in options]
     done = called("verify", "--attestation", path, *fields)

@@ -1,4 +1,4 @@
-"""Every rule for SEV-SNP and Nitro, broken alone under a root that the test holds."""
+"""Each rule for SEV-SNP and Nitro is violated in isolation, under a synthetic root."""
 
 import struct
 from typing import Any
@@ -70,7 +70,7 @@ def test_a_signed_report_that_breaks_a_rule_is_refused_for_it(reason: str) -> No
 
 @pytest.mark.parametrize("at", range(4))
 def test_each_firmware_version_is_compared(at: int) -> None:
-    """An old part of the firmware must not hide behind a new certificate."""
+    """An outdated firmware component must not hide behind a new certificate."""
     data = bytearray([3, 0, 0, 0, 0, 0, 8, 115])
     data[(0, 1, 6, 7)[at]] += 1
     platform = Platform()
@@ -82,14 +82,14 @@ def test_each_firmware_version_is_compared(at: int) -> None:
 
 @pytest.mark.parametrize("version", [2, 3, 4, 5])
 def test_reports_of_every_published_version_are_read(version: int) -> None:
-    """Firmware since 2024 writes versions 4 and 5: their hosts could not take part."""
+    """Firmware since 2024 writes report versions 4 and 5, which must be accepted."""
     platform = Platform()
     evidence = platform.evidence(version=(0x00, struct.pack("<I", version)))
     assert reasons(platform, evidence) == []
 
 
 def test_later_generations_are_read_by_their_own_layout() -> None:
-    """Turin names itself by eight octets, and has its versions at other places."""
+    """Turin has an eight-byte chip id and another layout of firmware versions."""
     genoa = Platform(chip=chip(x2=b"\x16\x08Genoa-B1"))
     assert reasons(genoa, genoa.evidence()) == []
     name, data = CHIP[:8], bytes([1, 3, 0, 8, 0, 0, 0, 115])
@@ -202,7 +202,7 @@ def test_a_document_without_user_data_is_bound_to_nothing() -> None:
 
 
 def test_a_tagged_document_is_the_same() -> None:
-    """COSE allows its tag 18; other tags are none of it."""
+    """COSE_Sign1 may have the tag 18, and no other."""
     enclave = Enclave()
     evidence = enclave.evidence()
     message = cbor2.loads(evidence.statement)
@@ -216,7 +216,7 @@ def test_a_tagged_document_is_the_same() -> None:
 
 @given(octets=st.binary(max_size=400), kind=st.sampled_from(["nitro", "sev-snp", "sgx", "tdx"]))
 def test_any_octets_are_refused_with_a_reason(octets: bytes, kind: str) -> None:
-    """A peer sends what it likes; only a reason comes of it, never another error."""
+    """Arbitrary bytes from a peer give a rejection, never another exception."""
     for statement in (octets, octets.ljust(1184, b"\0"), cbor2.dumps([octets, {}, octets, octets])):
         evidence = Evidence(
             kind=kind,  # type: ignore[arg-type]
@@ -231,7 +231,7 @@ def test_any_octets_are_refused_with_a_reason(octets: bytes, kind: str) -> None:
 
 @given(at=st.integers(0, 3000), flip=st.integers(1, 255))
 def test_a_changed_chain_is_refused_with_a_reason(at: int, flip: int) -> None:
-    """Certificates with one wrong octet reach the deepest parts of the parser."""
+    """Certificates with one wrong byte reach the deepest parts of the parser."""
     enclave = Enclave()
     data = bytearray(enclave.evidence().statement)
     data[at % len(data)] ^= flip

@@ -1,4 +1,4 @@
-"""Evidence of real machines verifies at its own time, and no changed octet of it does."""
+"""Evidence of real machines verifies at its own time, and fails if a byte is changed."""
 
 import json
 from collections.abc import Iterator
@@ -51,7 +51,7 @@ def test_evidence_survives_its_file(sample: Sample) -> None:
 
 @pytest.mark.parametrize("days", [-10_000, -1_000, 1_000, 10_000])
 def test_evidence_is_refused_long_before_and_after_its_time(sample: Sample, days: int) -> None:
-    """A clock that was put back, or old collateral that is shown again, is found out."""
+    """A clock that was set back, or replayed old collateral, is detected."""
     verdict = judged(sample, now_s=sample.now_s + days * 86_400)
     if sample.evidence.kind == "sev-snp" and abs(days) == 1_000:
         assert verdict.is_accepted == (days > 0), "the chip's certificate holds for seven years"
@@ -114,7 +114,7 @@ def test_revoked_certificates_and_chips_are_refused(sample: Sample) -> None:
 
 
 def test_a_status_is_returned_and_the_policy_decides() -> None:
-    """dcap-qvl does not fail for a platform with known holes: it says so, and nothing else."""
+    """For a platform with known vulnerabilities, dcap-qvl reports a status instead of failing."""
     sample = SAMPLES["sgx"]()
     strict = policy("sgx", sample.policy.program[0].measurement)
     verdict = judged(sample, policy=strict)
@@ -165,9 +165,9 @@ def test_each_changed_field_of_a_quote_is_refused_with_its_reason(field: str) ->
 
 @pytest.mark.parametrize("kind", ["sgx", "tdx"])
 def test_no_octet_of_a_quote_can_be_changed(kind: str) -> None:
-    """What carries nothing: line breaks of the PEM inside, and the number of its kind of envelope.
+    """Skip the bytes without information: PEM line breaks and the certification data type.
 
-    dcap-qvl looks at the low octet of that number only; what is inside is signed.
+    dcap-qvl looks at the low byte of that type only, and the content is signed.
     """
     sample = SAMPLES[kind]()
     data = sample.evidence.statement
@@ -320,7 +320,7 @@ def test_no_octet_of_a_document_can_be_changed() -> None:
 
 
 def test_a_document_is_fresh_for_a_while_only() -> None:
-    """Its certificates hold for hours; the policy asks for minutes."""
+    """Its certificates are valid for hours, but the policy allows only minutes."""
     sample = SAMPLES["nitro"]()
     late = judged(sample, now_s=sample.now_s + 400)
     assert "s old; the policy accepts 300 s" in only(late)
@@ -348,7 +348,7 @@ def test_evidence_of_one_kind_passes_as_no_other(sample: Sample) -> None:
             evidence.statement == sample.evidence.statement
             and evidence.kind == sample.evidence.kind
         ):
-            continue  # Only a part changed that its kind does not look at.
+            continue  # The changed part is unused for this kind.
         verdict = judged(sample, evidence=evidence)
         assert verdict.claims is None
         assert verdict.problems

@@ -1,4 +1,4 @@
-"""Attestation by software: never hardware, refused in production, and its secrets stay inside."""
+"""Software attestation is never hardware, is rejected in production, and leaks no secrets."""
 
 import logging
 from pathlib import Path
@@ -63,7 +63,7 @@ def test_a_development_policy_accepts_it_and_says_that_it_is_no_hardware(
 
 
 def test_no_policy_accepts_it_that_was_not_told_to(provider: SoftwareProvider) -> None:
-    """However the rest of the policy looks."""
+    """This holds regardless of the rest of the policy."""
     evidence = quoted(provider)
     for changes in ({}, {"accept_debug": True}, {"age_max_s": 1e9}, {"software_roots": ()}):
         strict = accepting(provider, accept_software=False, **changes)
@@ -202,7 +202,7 @@ def test_a_root_is_made_once_and_read_again(tmp_path: Path) -> None:
 def test_no_root_shows_in_texts_evidence_or_logs(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """The canary is the root itself, and what is sealed with it."""
+    """The canaries are the root itself and a secret that is sealed with it."""
     caplog.set_level(logging.DEBUG)
     path = tmp_path / "root"
     path.write_bytes(ROOT)

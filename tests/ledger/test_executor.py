@@ -1,4 +1,4 @@
-"""Validators beside another engine: they believe it alone, and certify what a quorum has found."""
+"""Validators on an external engine trust only its ordering, and certify by quorum."""
 
 import hashlib
 from collections.abc import Sequence

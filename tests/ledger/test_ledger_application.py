@@ -1,4 +1,4 @@
-"""The application: a whole day, every refusal, draws that nobody can steer, purity."""
+"""The ledger application: a whole day, each rejection, unbiased assignment, and purity."""
 
 import hashlib
 import random
@@ -145,7 +145,7 @@ PAYMENTS = (("operator", -5), ("s0", 2_000_001), ("s1", -1_999_999), ("s2", 3))
 
 @pytest.mark.parametrize("redundancy", [0, 1, 2])
 def test_a_day_from_opening_to_closing(redundancy: int) -> None:
-    """The way that every day takes, with tasks or without."""
+    """Every day takes this path, with or without tasks."""
     ledger = Ledger(redundancy).with_beacon()
     for iteration in (1, 2):
         if redundancy:
@@ -167,7 +167,7 @@ def refusal(ledger: Ledger, client: str, operation: Operation) -> str:
 
 
 def test_bids_are_binding_and_end() -> None:
-    """A bid that could be changed after others are known is no bid."""
+    """A bid must not be changeable after the other bids are known."""
     ledger = Ledger().opened()
     assert "binding" in refusal(ledger, "s0", Bid(DAY, digest("better")))
     assert "not a site" in refusal(ledger, "w0", Bid(DAY, digest("mine")))
@@ -201,7 +201,7 @@ def test_a_day_that_makes_no_sense_is_not_opened(operation: OpenDay) -> None:
     assert refusal(Ledger(), "s0", OpenDay(DAY, SITES))
 
 
-# -- beacon and draws -----------------------------------------------------------------------------
+# -- beacon and worker assignment -----------------------------------------------------------------
 
 
 def test_tasks_wait_for_the_beacon() -> None:
@@ -212,7 +212,7 @@ def test_tasks_wait_for_the_beacon() -> None:
 
 
 def test_values_are_revealed_only_after_a_quorum_has_sealed() -> None:
-    """Otherwise the last to seal would choose the beacon."""
+    """Otherwise the last validator to commit would choose the beacon."""
     ledger = Ledger().opened()
     values = {validator: digest(validator) for validator in VALIDATORS}
     for validator in VALIDATORS[:2]:
@@ -246,7 +246,7 @@ def test_a_withheld_value_is_given_up_and_its_owner_named() -> None:
 
 
 def test_the_draw_ignores_the_digest_and_follows_beacon_and_place() -> None:
-    """A site that could steer its draw by trying problems would pick its accomplice."""
+    """A site that could grind problems to bias the assignment would pick its accomplice."""
 
     def drawn(problem: str, head: bytes) -> tuple[str, ...]:
         ledger = Ledger(head=head).with_beacon()
@@ -309,7 +309,7 @@ def test_a_refused_solution_never_counts_and_its_worker_is_replaced() -> None:
 
 @pytest.mark.parametrize("liar", range(4))
 def test_one_lying_validator_decides_nothing(liar: int) -> None:
-    """f votes are neither enough to accept nor to refuse."""
+    """f votes are enough neither to accept nor to reject."""
     ledger = Ledger().with_beacon().announced()
     (worker,) = ledger.day.tasks["s0"].workers
     solution = digest("x")
@@ -364,7 +364,7 @@ def test_workers_that_are_late_for_ever_leave_the_site_without_one() -> None:
 
 
 def test_a_late_worker_is_drawn_again_when_the_other_was_wrong() -> None:
-    """One liar beside a slow worker must not cost a site its place in the plan."""
+    """A Byzantine worker together with a slow one must not get a site excluded."""
     ledger = Ledger().with_beacon().announced()
     late: list[str] = []
     while len(late) < len(WORKERS) - 1:
@@ -394,7 +394,7 @@ def test_ballots_on_a_withdrawn_solution_do_not_count_for_the_next_one() -> None
 
 
 def test_ballots_on_a_proposal_that_is_repeated_stand() -> None:
-    """Nobody votes twice on one proposal: an operator that starts again would wait for ever."""
+    """Validators vote once per proposal, so a restarted operator must not reset the votes."""
     ledger = Ledger().with_beacon().announced().solved()
     proposal = ProposeIteration(DAY, 1, digest("step"), 0, 0, False)
     approve = Approve(DAY, subject_of(proposal), True)
@@ -500,7 +500,7 @@ OPERATIONS: list[Operation] = [
 
 @pytest.mark.parametrize("seed", range(30))
 def test_any_order_of_operations_by_anybody_keeps_the_invariants(seed: int) -> None:
-    """Nobody follows the script on an open ledger; states must stay pure, bounded and decodable."""
+    """Under arbitrary operations, states must stay immutable, bounded and decodable."""
     rng = random.Random(seed)
     ledger = Ledger().with_beacon() if seed % 2 else Ledger()
     clients = ["operator", *SITES, *WORKERS, *VALIDATORS, "stranger"]
@@ -524,7 +524,7 @@ def admit(participant: str, *, is_accepted: bool = True, reason: str = "") -> Ad
 
 
 class AttestedLedger(Ledger):
-    """A ledger that asks for evidence, with everybody but the named ones admitted."""
+    """Create a ledger that requires evidence, and admit everybody but the named ones."""
 
     def __init__(self, without: tuple[str, ...] = ()) -> None:
         super().__init__(application=ATTESTED)
@@ -546,7 +546,7 @@ class AttestedLedger(Ledger):
 
 
 def test_a_site_bids_only_with_evidence_that_a_quorum_accepts() -> None:
-    """f liars must not let in whom they like, nor keep out whom they dislike."""
+    """f Byzantine validators can neither admit nor exclude a participant."""
     ledger = AttestedLedger(without=("s0",))
     refusal = Refused("no accepted evidence of attestation")
     assert ledger.do("s0", Bid(DAY, digest("s0"))) == refusal
@@ -583,7 +583,7 @@ def test_evidence_that_is_revoked_excludes_a_site_in_the_middle_of_a_day() -> No
 
 
 def test_workers_without_accepted_evidence_are_not_drawn() -> None:
-    """A worker sees masked problems; which program it runs is asked before."""
+    """A worker sees masked problems, so its program is attested first."""
     ledger = AttestedLedger(without=("w0", "w1", "w2"))
     ledger.all_vote(admit("w2", is_accepted=False, reason="debug mode"))
     ledger.bidding_done().announced()
@@ -591,7 +591,7 @@ def test_workers_without_accepted_evidence_are_not_drawn() -> None:
 
 
 def test_a_validator_whose_evidence_a_quorum_refuses_votes_no_more() -> None:
-    """f of them cannot silence an honest one."""
+    """f validators cannot disqualify an honest one."""
     ledger = AttestedLedger()
     refusal = admit(VALIDATORS[3], is_accepted=False, reason="forged")
     for count, validator in enumerate(VALIDATORS[:2], 1):
@@ -623,11 +623,11 @@ def test_a_validator_that_has_refused_does_not_accept_on_the_same_day() -> None:
     ],
 )
 def test_admissions_that_break_a_rule_are_refused(who: str, operation: Admit) -> None:
-    """Each rule guards against somebody who would bend the count."""
+    """Each rule guards against a manipulation of the vote count."""
     assert isinstance(AttestedLedger(without=("s0",)).do(who, operation), Refused)
 
 
 def test_a_ledger_that_asks_for_no_evidence_counts_none() -> None:
-    """Ballots that mean nothing would fill the state."""
+    """Meaningless ballots would fill the state."""
     ledger = Ledger().opened()
     assert ledger.do(VALIDATORS[0], admit("s0")) == Refused("this ledger asks for no evidence")

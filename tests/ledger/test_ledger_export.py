@@ -1,4 +1,4 @@
-"""Exports and proofs: what `veilgrid verify` believes, and what it does not."""
+"""Exports and proofs that `veilgrid verify` accepts or rejects."""
 
 import json
 from pathlib import Path
@@ -101,7 +101,7 @@ def changed(archive: Archive, **fields: Any) -> bytes:
 
 
 def test_changed_records_are_not_accepted(archive: Archive, tmp_path: Path) -> None:
-    """Changed, dropped, added, exchanged: each one must be seen."""
+    """Changed, dropped, added and swapped records must all be detected."""
     records = [record.hex() for record in archive.records]
     last = records[-1]
     for other in (
@@ -154,7 +154,7 @@ def _moved(archive: Archive) -> bytes:
     [b"", b"{}", b"[1", b'{"format": "x", "genesis": "", "lineage": "", "records": null}'],
 )
 def test_a_file_of_another_kind_is_an_input_error(octets: bytes) -> None:
-    """Exit code 2 says: not an export; 1 says: an export that is not believed."""
+    """Exit code 2 means that the file is not an export, and 1 that the export is invalid."""
     with pytest.raises(InputError):
         check_export(octets, "file")
 

@@ -1,4 +1,4 @@
-"""A replica alone and among others: bounds, evidence, membership, recovery, real signatures."""
+"""A pBFT replica: size limits, equivocation, membership, recovery and real signatures."""
 
 import copy
 import random
@@ -92,7 +92,7 @@ def give(replica: Replica, *messages: Any, sender: NodeId = R0) -> list[Any]:
 
 
 def test_a_vote_follows_its_record() -> None:
-    """The order of effects is the promise; the simulator only samples it."""
+    """The order of effects is the guarantee, and the simulator only samples it."""
     effects = give(honest(R1), proposal(request(1)))
     assert isinstance(effects[0], Persist)
     assert all(isinstance(effect, Send) for effect in effects[1:4])
@@ -119,7 +119,7 @@ def test_a_vote_follows_its_record() -> None:
     ],
 )
 def test_a_proposal_that_breaks_a_rule_is_not_prepared(wrong: Any) -> None:
-    """Each rule of section 3.1, broken once."""
+    """Each rule of [ledger 3.1] is violated once."""
     replica = honest(R1)
     assert sent(give(replica, wrong(proposal(request(1)))), Prepare) == []
     assert sent(give(replica, proposal(request(1))), Prepare) != []
@@ -137,7 +137,7 @@ def test_requests_beyond_the_bounds_are_ignored() -> None:
 
 
 def test_two_faces_of_a_primary_convict_it() -> None:
-    """Told different things, two backups have the proof between them."""
+    """Two backups that received different proposals can prove the equivocation together."""
     first, other = proposal(request(1)), proposal(request(1, CLIENTS[1]))
     r1, r2 = honest(R1), honest(R2)
     give(r1, first)
@@ -291,7 +291,7 @@ def test_the_certificate_of_the_highest_view_wins_and_gaps_are_filled() -> None:
 
 
 def test_nothing_is_voted_for_beyond_a_boundary() -> None:
-    """Beyond it other replicas decide; a vote of the old ones would be worth two."""
+    """Beyond the boundary the new replicas decide, so the old ones must not vote there."""
     replica = honest(R1)
     replica.service.change = Change(NEXT, 4)
     assert sent(give(replica, proposal(request(1), sequence=5)), Prepare) == []
@@ -401,7 +401,7 @@ def test_two_approvals_of_four_change_nothing() -> None:
 
 
 def test_the_same_with_real_signatures() -> None:
-    """The simulations sign cheaply; ed25519 must do as well."""
+    """The simulations use cheap signatures, so ed25519 has to be tested here."""
     signers = {name: real_signer(name) for name in [*REPLICAS, C0]}
     genesis = Configuration(
         0,

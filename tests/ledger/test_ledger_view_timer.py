@@ -1,4 +1,4 @@
-"""The timer of a view: what starts it, what restarts it, how long it runs [ledger 4.1, 4.3]."""
+"""The view timer: when it starts and restarts, and how long it runs [ledger 4.1, 4.3]."""
 
 from typing import Any
 
@@ -40,7 +40,7 @@ def timers(effects: list[Effect]) -> list[int]:
 
 
 def left(effects: list[Effect]) -> set[int]:
-    """Views for which it asks."""
+    """Return the views for which the replica sends a view change."""
     messages = [e.message for e in effects if isinstance(e, Send)]
     return {m.view for m in messages if isinstance(m, ViewChange)}
 
@@ -88,7 +88,7 @@ def test_serving_others_does_not_restart_the_timer() -> None:
 
 
 def test_an_earlier_request_does_not_take_over_the_timer() -> None:
-    """A client that sends ahead of its turn could else starve another one, with the primary."""
+    """Otherwise a client that sends out of order could starve another, with the primary's help."""
     replica = honest(R1)
     give(replica, request(2, C1), request(3, C1))
     assert timers(give(replica, request(1, C0))) == [BASE]
@@ -106,7 +106,7 @@ def test_a_timer_of_what_was_executed_does_nothing() -> None:
 
 
 def test_the_next_one_that_waits_gets_its_whole_time() -> None:
-    """It waits for its own sake, not for what is left of another's time."""
+    """Each request gets a full timeout, not the remainder of another request's."""
     replica = honest(R1)
     give(replica, request(1, C0), request(1, C1))
     assert timers(executed(replica, 1, request(1, C0))) == [BASE]
@@ -114,7 +114,7 @@ def test_the_next_one_that_waits_gets_its_whole_time() -> None:
 
 
 def test_nobody_runs_ahead_alone() -> None:
-    """The timer of the next view waits for 2f + 1 that have left; one has not left much."""
+    """The timer of the next view starts only once 2f + 1 replicas have left the view."""
     replica = honest(R1)
     give(replica, request(1))
     effects = replica.handle(TimerFired("view"))
@@ -125,7 +125,7 @@ def test_nobody_runs_ahead_alone() -> None:
 
 
 def _leaving(count: int) -> tuple[Replica, list[int]]:
-    """Let views fail whose primary is silent; return the times that were given."""
+    """Let views with a silent primary fail, and return their timeouts."""
     replica = honest(R3)
     started_timers = timers(give(replica, request(1)))
     for view in range(1, count + 1):
@@ -134,7 +134,7 @@ def _leaving(count: int) -> tuple[Replica, list[int]]:
         for node in (R1, R2):
             change = signed(node, ViewChange(view, None, (), node, b""))
             effects += give(replica, change, sender=node)
-        if replica.primary == R3:  # It opens this view itself; then it is its own turn to serve.
+        if replica.primary == R3:  # It is the primary of this view.
             break
         started_timers += timers(effects)
     return replica, started_timers
@@ -147,7 +147,7 @@ def test_each_view_gets_twice_the_time() -> None:
 
 
 def test_time_doubles_ten_times_and_no_more() -> None:
-    """A storm of a day must not be followed by a timer of a week."""
+    """A day of network faults must not be followed by a timeout of a week."""
     replica = honest(R3)
     give(replica, request(1))
     replica.views.attempts = 40

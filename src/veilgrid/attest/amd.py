@@ -17,7 +17,7 @@ ROOTS: Final = frozenset(
         "1f084161a44bb6d93778a904877d4819cafa5d05ef4193b2ded9dd9c73dd3f6a",  # ARK-Turin
     }
 )
-"""SHA-256 of AMD's root certificates, one a generation."""
+"""SHA-256 of AMD's root certificates, one per processor generation."""
 OUT_OF_DATE: Final = "OutOfDate"
 STATUSES: Final = frozenset({OK, OUT_OF_DATE})
 _LENGTH: Final = 1184
@@ -60,13 +60,14 @@ def inspect(
     Parameters
     ----------
     evidence
-        Of kind ``sev-snp``.
+        The evidence, of kind ``sev-snp``.
     now_s : seconds since 1970
         The time at which the certificates have to be valid.
     minimum
-        A platform with anything older has status ``OutOfDate``.
+        The minimum firmware versions. A platform with any older component has the status
+        ``OutOfDate``.
     roots
-        Fingerprints; others than AMD's are for tests.
+        The fingerprints of the trusted roots. Only tests pass others than AMD's.
 
     Raises
     ------
@@ -85,22 +86,24 @@ def inspect(
         problems.append("the report's signature is not valid under the chip's key")
     extensions = _extensions(chain[0])
     generation = extensions.get("2", b"")[2:].partition(b"-")[0].decode("ascii", "replace")
-    places = _PLACES.get(generation)
-    if places is None:
+    byte_offsets = _PLACES.get(generation)
+    if byte_offsets is None:
         problems.append(f"the chip belongs to none of the generations {', '.join(_PLACES)}")
         raise Forged(*problems)
-    firmware = Firmware(**{part: report[0x180 + at] for part, at in places.items()})
-    problems += _chip_problems(extensions, firmware, places, report[0x1A0:0x1E0])
+    firmware = Firmware(
+        **{component: report[0x180 + offset] for component, offset in byte_offsets.items()}
+    )
+    problems += _chip_problems(extensions, firmware, byte_offsets, report[0x1A0:0x1E0])
     if problems:
         raise Forged(*problems)
     policy = struct.unpack_from("<Q", report, 0x08)[0]
-    (level,) = struct.unpack_from("<I", report, 0x30)
+    (privilege_level,) = struct.unpack_from("<I", report, 0x30)
     unsupported = []
-    if level != 0:
-        unsupported.append(f"the report was requested at privilege level {level}, not 0")
+    if privilege_level != 0:
+        unsupported.append(f"the report was requested at privilege level {privilege_level}, not 0")
     if policy & _MIGRATION:
         unsupported.append("a migration agent is allowed, which is not supported")
-    is_old = any(have < need for have, need in zip(firmware, minimum, strict=True))
+    is_old = any(version < required for version, required in zip(firmware, minimum, strict=True))
     return QuoteContents(
         kind="sev-snp",
         measurement=report[0x90:0xC0],
@@ -112,7 +115,7 @@ def inspect(
         registers={
             "measurement": report[0x90:0xC0].hex(),
             "host_data": report[0xC0:0xE0].hex(),
-            "firmware": ".".join(str(getattr(firmware, part)) for part in places),
+            "firmware": ".".join(str(getattr(firmware, component)) for component in byte_offsets),
         },
         problems=tuple(unsupported),
     )
@@ -121,7 +124,7 @@ def inspect(
 def _check_form(report: bytes) -> None:
     if len(report) != _LENGTH:
         raise Forged(f"the report has {len(report)} bytes, not {_LENGTH}")
-    version, algorithm = (struct.unpack_from("<I", report, at)[0] for at in (0x00, 0x34))
+    version, algorithm = (struct.unpack_from("<I", report, offset)[0] for offset in (0x00, 0x34))
     (flags,) = struct.unpack_from("<I", report, 0x48)
     problems = []
     if version not in _VERSIONS:
@@ -143,13 +146,13 @@ def _is_signed(report: bytes, chip: "x509.Certificate") -> bool:
     key = chip.public_key()
     if not isinstance(key, ec.EllipticCurvePublicKey) or not isinstance(key.curve, ec.SECP384R1):
         return False
-    at = _SIGNED_LENGTH
-    r = int.from_bytes(report[at : at + _NUMBER_LENGTH], "little")
-    s = int.from_bytes(report[at + _NUMBER_LENGTH : at + 2 * _NUMBER_LENGTH], "little")
-    if any(report[at + 2 * _NUMBER_LENGTH :]):
+    offset = _SIGNED_LENGTH
+    r = int.from_bytes(report[offset : offset + _NUMBER_LENGTH], "little")
+    s = int.from_bytes(report[offset + _NUMBER_LENGTH : offset + 2 * _NUMBER_LENGTH], "little")
+    if any(report[offset + 2 * _NUMBER_LENGTH :]):
         return False
     try:
-        key.verify(encode_dss_signature(r, s), report[:at], ec.ECDSA(hashes.SHA384()))
+        key.verify(encode_dss_signature(r, s), report[:offset], ec.ECDSA(hashes.SHA384()))
     except InvalidSignature:
         return False
     return True
@@ -167,21 +170,21 @@ def _extensions(chip: "x509.Certificate") -> dict[str, bytes]:
 def _chip_problems(
     extensions: Mapping[str, bytes], firmware: Firmware, places: Mapping[str, int], chip_id: bytes
 ) -> Iterator[str]:
-    """Yield where the chip's certificate was made for another chip or other firmware."""
+    """Yield a problem if the VCEK certificate was issued for another chip or other firmware."""
     if not any(chip_id):
         yield "the report does not name its chip"
     elif _pad_chip_id(extensions.get("4", b"")) != chip_id:
         yield "the chip's certificate names another chip than the report"
-    for part in places:
-        value = extensions.get(f"3.{_SUFFIXES[part]}", b"")
-        number = getattr(firmware, part)
+    for component in places:
+        value = extensions.get(f"3.{_SUFFIXES[component]}", b"")
+        number = getattr(firmware, component)
         if len(value) < 3 or value[0] != 0x02 or int.from_bytes(value[2:], "big") != number:
             yield "the chip's certificate was issued for other firmware than the report names"
             return
 
 
 def _pad_chip_id(name: bytes) -> bytes:
-    """Return a chip's name as reports have it: 64 bytes, of which Turin uses eight.
+    """Return a chip id in the format of reports: 64 bytes, of which Turin uses eight.
 
     Older certificates hold the bare bytes, newer ones an ASN.1 octet string of them.
     """

@@ -1,7 +1,7 @@
 """Challenge processes for evidence with single-use nonces [attestation 8].
 
-A gate belongs to one verifier and does no I/O: its caller sends the challenges and passes in the
-answers. The threat model is in [attestation 7].
+Each verifier has its own :class:`AdmissionControl`, which does no I/O: the caller sends the
+challenges and passes in the responses. The threat model is in [attestation 7].
 """
 
 from dataclasses import dataclass
@@ -87,14 +87,14 @@ class Gate:
         return nonce
 
     def admit(self, node: NodeId, evidence: Evidence, now_s: float) -> Claims:
-        """Verify the answer of ``node``. Its nonce is consumed whatever the result.
+        """Verify the response of ``node``. Its nonce is consumed whatever the result.
 
         Parameters
         ----------
         node
-            The name in the certificate of the connection on which the answer came.
+            The name in the certificate of the connection on which the response arrived.
         evidence
-            The answer.
+            The evidence in the response.
         now_s : seconds since 1970
             The verifier's clock.
 
@@ -113,12 +113,12 @@ class Gate:
                 f"{node} answered after {waited_s:.0f} s; the timeout is {self._answer_max_s:g} s"
             )
             raise EvidenceRefused((problem,))
-        bound = binding(challenge.public_key, challenge.nonce)
+        report_data = binding(challenge.public_key, challenge.nonce)
         claims = verify(
             evidence,
             self._policy,
             now_s,
-            bound,
+            report_data,
             is_told=not self._has_told_software,
             asked_s=challenge.at_s,
         )
@@ -128,8 +128,8 @@ class Gate:
 
     def admission(self, node: NodeId, now_s: float) -> Admittance | None:
         """Return the admission of ``node``, or None if it has none or it has expired."""
-        admittance = self._admitted.get(node)
-        return admittance if admittance is not None and now_s <= admittance.until_s else None
+        admitted = self._admitted.get(node)
+        return admitted if admitted is not None and now_s <= admitted.until_s else None
 
     def replace_policy(self, policy: Policy) -> None:
         """Switch to another policy, which cancels all admissions and challenges."""

@@ -56,9 +56,9 @@ class Claims:
     Attributes
     ----------
     hardware
-        Whether a chip vouches for it. False for software evidence, always.
+        Whether the evidence is rooted in hardware. It is always false for software evidence.
     measurement
-        Digest of the program that runs [attestation 3].
+        The digest of the running program [attestation 3].
     status
         ``ok``, or the vendor's TCB status of the platform.
     advisories
@@ -73,7 +73,8 @@ class Claims:
 
     def __post_init__(self) -> None:
         invariant(
-            self.hardware == (self.kind in HARDWARE_KINDS), "software evidence is no hardware"
+            self.hardware == (self.kind in HARDWARE_KINDS),
+            "exactly the hardware kinds count as hardware",
         )
 
 

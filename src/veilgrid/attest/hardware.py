@@ -1,8 +1,8 @@
 """Obtain attestation evidence from the host's hardware [attestation 9].
 
 TDX and SEV-SNP guests use Linux's configfs-tsm, and SGX enclaves use Gramine's attestation
-pseudo-files. This code follows the documentation of both interfaces and is tested against
-stand-ins. It has not run on hardware.
+pseudo-files. This code follows the documentation of both interfaces and is tested against mocks of
+them. It has not run on hardware.
 """
 
 import secrets

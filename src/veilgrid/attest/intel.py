@@ -156,19 +156,21 @@ def _problems(
 ) -> Iterator[str]:
     """Yield a problem for each expired item and each chain that does not end in Intel's root.
 
-    dcap-qvl looks at the latter only as far as it needs them.
+    dcap-qvl checks only those parts of the chains that it needs.
     """
     from cryptography import x509
 
     for key, name in (("tcb_info", "TCB info"), ("qe_identity", "quoting enclave's identity")):
-        part = json.loads(collateral[key])
-        start, end = parse_timestamp(part["issueDate"]), parse_timestamp(part["nextUpdate"])
+        document = json.loads(collateral[key])
+        start, end = parse_timestamp(document["issueDate"]), parse_timestamp(document["nextUpdate"])
         yield from check_validity(f"the collateral's {name}", start, end, now_s)
     for key, name in (("root_ca_crl", "root"), ("pck_crl", "platforms")):
-        revoked = x509.load_der_x509_crl(bytes.fromhex(collateral[key]))
-        following = revoked.next_update_utc
-        end = following.timestamp() if following else revoked.last_update_utc.timestamp()
-        start = revoked.last_update_utc.timestamp()
+        revocation_list = x509.load_der_x509_crl(bytes.fromhex(collateral[key]))
+        next_update = revocation_list.next_update_utc
+        end = (
+            next_update.timestamp() if next_update else revocation_list.last_update_utc.timestamp()
+        )
+        start = revocation_list.last_update_utc.timestamp()
         yield from check_validity(
             f"the collateral's revocation list of the {name}", start, end, now_s
         )
@@ -177,11 +179,11 @@ def _problems(
         if len(chain) != length:
             yield f"the chain of {name} has {len(chain)} certificates, not {length}"
             continue
-        above = [f"authority {depth} above {name}" for depth in range(1, len(chain))]
-        yield from check_chain(chain, [name, *above], ROOTS, now_s)
+        issuer_names = [f"authority {depth} above {name}" for depth in range(1, len(chain))]
+        yield from check_chain(chain, [name, *issuer_names], ROOTS, now_s)
 
 
 def _reason(error: Exception) -> str:
-    """Return dcap-qvl's reason in one line; it names checks, never content of ours."""
+    """Return dcap-qvl's error in one line. It names the failed check and no private data."""
     text = str(error).removeprefix("Verification failed: ")
     return f"the quote does not verify: {' '.join(text.split())[:160]}"

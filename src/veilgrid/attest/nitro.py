@@ -28,11 +28,11 @@ def inspect(evidence: Evidence, now_s: float, roots: frozenset[str] = ROOTS) -> 
     Parameters
     ----------
     evidence
-        Of kind ``nitro``.
+        The evidence, of kind ``nitro``.
     now_s : seconds since 1970
         The time at which the certificates have to be valid.
     roots
-        Fingerprints; others than AWS's are for tests.
+        The fingerprints of the trusted roots. Only tests pass others than AWS's.
 
     Raises
     ------
@@ -51,17 +51,17 @@ def inspect(evidence: Evidence, now_s: float, roots: frozenset[str] = ROOTS) -> 
         problems.append("the document's signature is not valid under the enclave's key")
     if problems:
         raise Forged(*problems)
-    registers = document["pcrs"]
+    pcrs = document["pcrs"]
     return QuoteContents(
         kind="nitro",
-        measurement=registers[0],
+        measurement=pcrs[0],
         status=OK,
         bound=document["user_data"] or b"",
-        is_debug=not any(registers[0]),
-        certificates=frozenset(fingerprint(link) for link in chain),
+        is_debug=not any(pcrs[0]),
+        certificates=frozenset(fingerprint(certificate) for certificate in chain),
         chips=frozenset({document["module_id"].encode().hex()}),
         issued_s=document["timestamp"] / 1000,
-        registers={f"pcr{n}": value.hex() for n, value in sorted(registers.items()) if any(value)},
+        registers={f"pcr{n}": value.hex() for n, value in sorted(pcrs.items()) if any(value)},
     )
 
 
@@ -112,24 +112,24 @@ def _document(payload: bytes) -> dict[str, Any]:
 
 def _check_document(document: dict[str, Any]) -> Iterator[str]:
     """Yield each violation of the document format's rules [AWS Nitro 2024]."""
-    module, moment = document.get("module_id"), document.get("timestamp")
+    module, timestamp = document.get("module_id"), document.get("timestamp")
     if not isinstance(module, str) or not module:
         yield "the document names no module"
     if document.get("digest") != "SHA384":
         yield "the document's digest is not SHA384"
-    if isinstance(moment, bool) or not isinstance(moment, int) or not 0 < moment < 1 << 50:
+    if isinstance(timestamp, bool) or not isinstance(timestamp, int) or not 0 < timestamp < 1 << 50:
         yield "the document has no valid timestamp"
-    registers = document.get("pcrs")
+    pcrs = document.get("pcrs")
     if (
-        not isinstance(registers, dict)
-        or not 0 < len(registers) <= _REGISTERS_MAX
-        or 0 not in registers
+        not isinstance(pcrs, dict)
+        or not 0 < len(pcrs) <= _REGISTERS_MAX
+        or 0 not in pcrs
         or not all(
             isinstance(number, int)
             and 0 <= number < _REGISTERS_MAX
             and isinstance(value, bytes)
             and len(value) == 48
-            for number, value in registers.items()
+            for number, value in pcrs.items()
         )
     ):
         yield "the document has no valid registers (PCRs)"

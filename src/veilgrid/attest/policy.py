@@ -90,7 +90,7 @@ class Policy(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def roots(self) -> frozenset[bytes]:
-        """Development roots."""
+        """The public keys that are trusted to sign software evidence, for development only."""
         return frozenset(bytes.fromhex(root) for root in self.software_roots)
 
 
@@ -164,10 +164,10 @@ def _validate_program(here: str, program: Program, policy: Policy) -> Iterator[F
     if program.kind == "software" and not policy.accept_software:
         advice = "accept_software = true is for development only"
         yield Finding(f"{here}, key kind", "is software, which is not accepted", advice)
-    known = _STATUSES[program.kind]
+    acceptable = _STATUSES[program.kind]
     for status in program.statuses:
-        if status not in known:
-            advice = f"known: {', '.join(sorted(known))}"
+        if status not in acceptable:
+            advice = f"known: {', '.join(sorted(acceptable))}"
             yield Finding(f"{here}, key statuses", f"{status[:40]!r} cannot be accepted", advice)
 
 
@@ -182,8 +182,8 @@ def _validate_revocations(here: str, revoked: Revoked) -> Iterator[Finding]:
             yield from _validate_hex(f"{here}, key {key}, entry {number}", text, length)
     for number, text in enumerate(revoked.advisories, 1):
         if not _ADVISORY.fullmatch(text):
-            where = f"{here}, key advisories, entry {number}"
-            yield Finding(where, f"is {text[:40]!r}", "for example INTEL-SA-00615")
+            location = f"{here}, key advisories, entry {number}"
+            yield Finding(location, f"is {text[:40]!r}", "for example INTEL-SA-00615")
 
 
 def _validate_hex(where: str, text: str, length: int | None) -> Iterator[Finding]:

@@ -1,7 +1,8 @@
 """Software attestation for development. It is **not hardware** [attestation 5].
 
-A development root signs whatever a process states about itself, so anybody who holds the root can
-claim anything. Such evidence exercises the protocol but proves nothing about a machine [privacy 4].
+A development root is a secret key in a file. It signs whatever a process states about itself, so
+anybody who holds the root can claim anything. Such evidence exercises the protocol but proves
+nothing about a machine [privacy 4].
 """
 
 import hashlib
@@ -115,17 +116,17 @@ class SoftwareProvider:
         return Evidence(kind="software", statement=msgspec.msgpack.encode(signed))
 
     def seal(self, secret: Secret[bytes], label: str, to: SealTo = "program") -> bytes:
-        """Encrypt ``secret`` under a key of this root, and of this program if ``to`` says so.
+        """Encrypt ``secret`` under a key derived from the root and, optionally, the measurement.
 
-        What is sealed to the program cannot be opened by its next version; keys that outlive a
-        version are sealed to the root.
+        A secret that is sealed to the program cannot be decrypted by its next version. Keys that
+        outlive a version are therefore sealed to the root.
         """
         from nacl.bindings import crypto_aead_xchacha20poly1305_ietf_encrypt as encrypt
 
         nonce = os.urandom(_NONCE_LENGTH)
-        head = _MAGIC + to[:1].encode()
+        header = _MAGIC + to[:1].encode()
         data = secret.reveal_to("sealing")
-        return head + nonce + encrypt(data, head + label.encode(), nonce, self._sealing_key(to))
+        return header + nonce + encrypt(data, header + label.encode(), nonce, self._sealing_key(to))
 
     def unseal(self, sealed: bytes, label: str) -> Secret[bytes]:
         """Decrypt a secret that :meth:`seal` encrypted.
@@ -138,15 +139,17 @@ class SoftwareProvider:
         from nacl.bindings import crypto_aead_xchacha20poly1305_ietf_decrypt as decrypt
         from nacl.exceptions import CryptoError
 
-        head, rest = sealed[: len(_MAGIC) + 1], sealed[len(_MAGIC) + 1 :]
+        header, body = sealed[: len(_MAGIC) + 1], sealed[len(_MAGIC) + 1 :]
         kinds: dict[bytes, SealTo] = {b"p": "program", b"r": "root"}
-        to = kinds.get(head[len(_MAGIC) :])
-        shortest = _NONCE_LENGTH + _TAG_LENGTH
-        if not head.startswith(_MAGIC) or to is None or len(rest) < shortest:
+        seal_to = kinds.get(header[len(_MAGIC) :])
+        length_min = _NONCE_LENGTH + _TAG_LENGTH
+        if not header.startswith(_MAGIC) or seal_to is None or len(body) < length_min:
             raise SetupError(f"{label} was not sealed by {NAME}")
-        nonce, box = rest[:_NONCE_LENGTH], rest[_NONCE_LENGTH:]
+        nonce, ciphertext = body[:_NONCE_LENGTH], body[_NONCE_LENGTH:]
         try:
-            return Secret(decrypt(box, head + label.encode(), nonce, self._sealing_key(to)))
+            return Secret(
+                decrypt(ciphertext, header + label.encode(), nonce, self._sealing_key(seal_to))
+            )
         except CryptoError:
             raise SetupError(
                 f"{label} cannot be unsealed: it was sealed under another root, by another "
@@ -158,7 +161,7 @@ class SoftwareProvider:
         write_private(path, self.seal(secret, path.name, "root"))
 
     def unseal_file(self, path: Path) -> Secret[bytes]:
-        """Return what :meth:`seal_file` wrote."""
+        """Decrypt the secret that :meth:`seal_file` wrote."""
         try:
             return self.unseal(path.read_bytes(), path.name)
         except OSError as error:
@@ -173,7 +176,7 @@ class SoftwareProvider:
 
 
 def is_sealed(path: Path) -> bool:
-    """Return whether the file holds something sealed."""
+    """Return whether the file holds a sealed secret."""
     try:
         with path.open("rb") as file:
             return file.read(len(_MAGIC)) == _MAGIC

@@ -73,10 +73,10 @@ def examine(
     is_told
         If True, log a warning when software evidence is accepted.
     asked_s : seconds since 1970
-        When the verifier drew the nonce, by its own clock. Evidence that holds it is no older, so
-        its own date, written by a clock that may be wrong, is not looked at.
+        When the verifier generated the nonce, by its own clock. Evidence that contains the nonce
+        cannot be older, so its own timestamp, whose clock may be wrong, is ignored.
     """
-    invariant(math.isfinite(now_s), "the verifier's clock shows a time")
+    invariant(math.isfinite(now_s), "the verifier's time is finite")
     if len(bound) < _BOUND_MIN:
         return Appraisal(
             claims=None, problems=("no challenge was given that the evidence could be bound to",)
@@ -111,22 +111,22 @@ def verify(
     is_told: bool = True,
     asked_s: float | None = None,
 ) -> Claims:
-    """Return the claims of accepted evidence; see :func:`examine`.
+    """Return the claims of accepted evidence; see :func:`appraise`.
 
     Raises
     ------
     EvidenceRefused
         The evidence is rejected; the error lists every reason.
     """
-    verdict = examine(evidence, policy, now_s, bound, is_told=is_told, asked_s=asked_s)
-    if verdict.claims is None or verdict.problems:
-        raise EvidenceRefused(verdict.problems)
-    return verdict.claims
+    appraisal = examine(evidence, policy, now_s, bound, is_told=is_told, asked_s=asked_s)
+    if appraisal.claims is None or appraisal.problems:
+        raise EvidenceRefused(appraisal.problems)
+    return appraisal.claims
 
 
 def _length(evidence: Evidence) -> int:
-    data = sum(len(certificate) for certificate in evidence.certificates)
-    return data + len(evidence.statement) + len(evidence.collateral)
+    certificate_length = sum(len(certificate) for certificate in evidence.certificates)
+    return certificate_length + len(evidence.statement) + len(evidence.collateral)
 
 
 def _inspect(evidence: Evidence, policy: Policy, now_s: float) -> QuoteContents:

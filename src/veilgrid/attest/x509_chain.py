@@ -39,7 +39,7 @@ def parse_pem(
     Raises
     ------
     Forged
-        One is malformed.
+        A certificate is malformed.
     """
     from cryptography import x509
 
@@ -110,7 +110,7 @@ def check_chain(
     names
         The name of each certificate in messages.
     roots
-        Fingerprints that the last one may have.
+        The fingerprints of the trusted root certificates.
     now_s : seconds since 1970
         The time at which all have to be valid.
     """
@@ -158,13 +158,13 @@ def _check_authority(certificate: "x509.Certificate", name: str, depth: int) -> 
 
 
 def parse_timestamp(text: str) -> float:
-    """Return seconds since 1970 of an ISO 8601 text."""
+    """Convert an ISO 8601 timestamp to seconds since 1970."""
     parsed = datetime.fromisoformat(text)
     return (parsed if parsed.tzinfo else parsed.replace(tzinfo=UTC)).timestamp()
 
 
 def check_validity(subject: str, start_s: float, end_s: float, now_s: float) -> Iterator[str]:
-    """Yield why ``now_s`` is outside a time of validity."""
+    """Yield a problem if ``now_s`` lies outside a validity period."""
     if now_s < start_s:
         yield f"{subject} is dated {_format_time(start_s)}, which is after the given time"
     if now_s > end_s:

@@ -1,4 +1,8 @@
-"""A synthetic workload for benchmarking the ledger [ledger 10]."""
+"""A synthetic workload for benchmarking the ledger [ledger 10].
+
+An *outcome* is an event that a state machine reports to its host process with the effect
+``Decide``.
+"""
 
 from collections.abc import Mapping, Sequence
 from typing import Any, Final
@@ -45,8 +49,8 @@ class CountingApplication:
         self, state: tuple[int, bytes], _context: Context, operation: bytes
     ) -> tuple[tuple[int, bytes], bytes]:
         """Count an operation, and return the new count as its result."""
-        count, head = state
-        return (count + 1, digest_of("tally", head + operation)), encode(count + 1)
+        count, chain_digest = state
+        return (count + 1, digest_of("tally", chain_digest + operation)), encode(count + 1)
 
     def encode(self, state: tuple[int, bytes]) -> bytes:
         """Return the bytes of a state."""
@@ -75,19 +79,19 @@ class LoadClient:
         self._submitted = 0
 
     def handle(self, event: Event) -> list[Effect]:
-        """Keep ``at_once`` requests in flight."""
+        """Keep ``concurrency`` requests in flight."""
         effects = self._client.handle(event)
         decided = [e for e in effects if isinstance(e, Decide) and isinstance(e.outcome, Executed)]
-        remaining: list[Effect] = [e for e in effects if not isinstance(e, Decide)]
-        remaining += [Decide(effect.outcome.number) for effect in decided]
+        forwarded: list[Effect] = [e for e in effects if not isinstance(e, Decide)]
+        forwarded += [Decide(effect.outcome.number) for effect in decided]
         while (
             self._submitted < self._load.request_count
             and self._client.open_count < self._load.at_once
         ):
             self._submitted += 1
             operation = operation_of(self._submitted)
-            remaining += self._client.submit((operation,) * self._load.operation_count)
-        return remaining
+            forwarded += self._client.submit((operation,) * self._load.operation_count)
+        return forwarded
 
 
 def configuration_of(verify_keys: Mapping[NodeId, bytes]) -> Configuration:

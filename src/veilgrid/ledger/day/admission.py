@@ -1,8 +1,8 @@
 """Count the validators' votes on attestation evidence to admit participants [ledger 9.5].
 
-Each validator challenges a participant with its own nonce and verifies the evidence outside
-``apply`` [attestation 8]. This module only counts the votes. A vote may change from yes to no,
-because evidence can expire or be revoked, but never back within a day.
+Each validator challenges a participant with its own nonce and verifies the evidence outside the
+replicated state machine [attestation 8]. This module only counts the votes. A vote may change from
+yes to no, because evidence can expire or be revoked, but never back within a day.
 """
 
 from typing import Final
@@ -34,8 +34,8 @@ def add_ballot(
     admission: Admission, validator: str, *, is_accepted: bool, reason: str, quorum: int
 ) -> Admission | None:
     """Return the admission with one more ballot; None if this ballot does not count."""
-    before = admission.ballots.get(validator)
-    if before is False or before is is_accepted or admission.verdict is False:
+    previous = admission.ballots.get(validator)
+    if previous is False or previous is is_accepted or admission.verdict is False:
         return None
     ballots = {**admission.ballots, validator: is_accepted}
     if sum(ballots.values()) >= quorum:

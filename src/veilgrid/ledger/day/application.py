@@ -3,6 +3,15 @@
 ``apply`` is a pure function of the state, the context and an operation. It uses only integers, and
 it returns a rejection as a result. Validators run their numerical checks elsewhere and submit
 votes, which this module counts up to a quorum of 2f + 1.
+
+An operator opens a day, and sites commit to their bids. Validators generate a random beacon by
+commit and reveal. In each iteration, a site announces a *task* (the digest of its masked
+optimisation problem), the beacon assigns workers to solve it, and validators vote on the solutions.
+The day ends with a settlement of payments.
+
+Rejection reasons are hashed into the records, so their wording cannot change. In them, a *seal* is
+a commitment to a beacon value, a *draw* is an assignment of workers, a site *without choice* has no
+flexible devices, and *present* means current or, for a site, not excluded.
 """
 
 from collections.abc import Callable, Mapping
@@ -115,8 +124,8 @@ class DayApplication:
         decoded = decode_operation(operation)
         if decoded is None:
             return state, encode(Refused("not an operation"))
-        following, result = _STEPS[type(decoded)](self, state, context, decoded)
-        return following, encode(result)
+        next_state, result = _STEPS[type(decoded)](self, state, context, decoded)
+        return next_state, encode(result)
 
     # -- days and bids ---------------------------------------------------------------------------
 
@@ -163,8 +172,8 @@ class DayApplication:
             return reject(state, "only the operator ends bidding, once")
         if not day.bids:
             return reject(state, "nobody has bid")
-        late = {site: "no bid" for site in day.present if site not in day.bids}
-        day = replace(day, is_bidding=False, excluded={**day.excluded, **late})
+        without_bid = {site: "no bid" for site in day.present if site not in day.bids}
+        day = replace(day, is_bidding=False, excluded={**day.excluded, **without_bid})
         return with_day(state, operation.day, day), _DONE
 
     # -- admission [ledger 9.5] ------------------------------------------------------------------
@@ -198,22 +207,22 @@ class DayApplication:
         if not has_digest or len(operation.reason) > REASON_LENGTH_MAX:
             return reject(state, "no digest, or too long a reason")
         admission = day.admissions.get(participant, Admission())
-        following = add_ballot(
+        updated = add_ballot(
             admission,
             context.client,
             is_accepted=operation.is_accepted,
             reason=operation.reason,
             quorum=self.roles.quorum,
         )
-        if following is None:
+        if updated is None:
             return reject(state, "said before")
-        day = replace(day, admissions={**day.admissions, participant: following})
-        if following.verdict is admission.verdict:
-            same = [b for b in following.ballots.values() if b is operation.is_accepted]
-            return with_day(state, operation.day, day), Counted(len(same), self.roles.quorum)
-        if following.verdict is False:
+        day = replace(day, admissions={**day.admissions, participant: updated})
+        if updated.verdict is admission.verdict:
+            agreeing = [b for b in updated.ballots.values() if b is operation.is_accepted]
+            return with_day(state, operation.day, day), Counted(len(agreeing), self.roles.quorum)
+        if updated.verdict is False:
             state, day = self._disqualify(state, day, participant)
-        result = Settled("admission", participant, following.verdict is True)
+        result = Settled("admission", participant, updated.verdict is True)
         return with_day(state, operation.day, day), result
 
     def _disqualify(
@@ -253,7 +262,7 @@ class DayApplication:
         return self._fix(state, context, operation.day, day)
 
     def _fix(self, state: LedgerState, context: Context, name: str, day: LedgerDay) -> Step:
-        """Fix the beacon when every sealed value is revealed or given up."""
+        """Compute the beacon when every committed value is revealed or skipped."""
         if set(day.seals) - set(day.reveals) - set(day.missing) or not day.reveals:
             return with_day(state, name, day), _DONE
         values = tuple(sorted(day.reveals.items()))
@@ -285,17 +294,17 @@ class DayApplication:
     ) -> LedgerTask:
         """Sample more workers by weight, independently of the problem's digest [ledger 9.4]."""
         unavailable = {*task.workers, *task.dropped, *self._ineligible_workers(day)}
-        left = [worker for worker in sorted(self.roles.workers) if worker not in unavailable]
+        candidates = [worker for worker in sorted(self.roles.workers) if worker not in unavailable]
         workers = list(task.workers)
-        for number in range(min(count, len(left))):
-            weights = [state.performance[worker].weight for worker in left]
-            seed = (day.beacon, name, day.iteration, site, task.attempt, number)
+        for sample_index in range(min(count, len(candidates))):
+            weights = [state.performance[worker].weight for worker in candidates]
+            seed = (day.beacon, name, day.iteration, site, task.attempt, sample_index)
             ticket = int.from_bytes(digest_of("draw", encode(seed)), "big") % sum(weights)
             chosen = 0
             while ticket >= weights[chosen]:
                 ticket -= weights[chosen]
                 chosen += 1
-            workers.append(left.pop(chosen))
+            workers.append(candidates.pop(chosen))
         return replace(task, workers=tuple(workers), attempt=task.attempt + 1)
 
     def _solve(self, state: LedgerState, context: Context, operation: Solve) -> Step:
@@ -354,7 +363,7 @@ class DayApplication:
         if len(votes) < self.roles.quorum:
             return with_day(state, operation.day, day), Counted(len(votes), self.roles.quorum)
         verdicts = f"verdict {operation.site} {operation.worker}"
-        day = forget(forget(day, key), verdicts)  # They are about what is taken off the task.
+        day = forget(forget(day, key), verdicts)  # These votes concern the replaced worker.
         return self._replace_worker(state, operation, day, task, "late")
 
     def _voting(
@@ -400,16 +409,16 @@ class DayApplication:
     ) -> tuple[str, ...]:
         """Return the workers to skip. If all were late, only the last one is skipped."""
         dropped = (*task.dropped, worker)
-        able = (
+        eligible = (
             {*self.roles.workers}
             - self._ineligible_workers(day)
             - ({worker} if reason == "wrong" else set())
         )
-        if able - {*dropped, *task.workers}:
+        if eligible - {*dropped, *task.workers}:
             return dropped
         if task.attempt >= _ROUNDS_MAX * len(self.roles.workers):
             return dropped
-        return (worker,) if able != {worker} else ()
+        return (worker,) if eligible != {worker} else ()
 
     # -- absence, iterations, settlement ---------------------------------------------------------
 
@@ -417,25 +426,26 @@ class DayApplication:
         day, participant = state.days.get(operation.day), operation.who
         if day is None or not self._may_vote(state, context.client):
             return reject(state, "not a validator of an open day")
-        is_silent = (
+        withholds_beacon = (
             participant in day.seals
             and not day.beacon
             and participant not in (*day.reveals, *day.missing)
         )
-        if not is_silent and participant not in day.present:
+        if not withholds_beacon and participant not in day.present:
             return reject(state, "neither a present site nor an unrevealed seal")
-        if not is_silent and (day.is_bidding or day.settlement is not None):
+        if not withholds_beacon and (day.is_bidding or day.settlement is not None):
             return reject(state, "sites are missed between bidding and settlement")
         key = f"absent {participant}"
         day, votes = cast(day, key, context.client, b"")
         if len(votes) < self.roles.quorum:
             return with_day(state, operation.day, day), Counted(len(votes), self.roles.quorum)
         day = forget(day, key)
-        if is_silent:
+        if withholds_beacon:
             day = replace(day, missing=tuple(sorted({*day.missing, participant})))
             state, result = self._fix(state, context, operation.day, day)
-            is_fixed = isinstance(result, Fixed)
-            return state, result if is_fixed else Settled("seal", participant, is_accepted=False)
+            if isinstance(result, Fixed):
+                return state, result
+            return state, Settled("seal", participant, is_accepted=False)
         day = excluded(day, participant, "absent")
         return with_day(state, operation.day, day), Settled("site", participant, is_accepted=False)
 
@@ -515,7 +525,7 @@ class DayApplication:
     # -- evidence --------------------------------------------------------------------------------
 
     def _evidence(self, state: LedgerState, _context: Context, operation: Equivocation) -> Step:
-        """Convict a validator by its own signatures; its votes no longer count."""
+        """Disqualify a validator that has signed conflicting votes."""
         accusation = operation.accusation
         if accusation.culprit in state.convicted:
             return reject(state, "convicted before")

@@ -46,7 +46,7 @@ class Assessor(Protocol):
         ...
 
     def judge(self, participant: str, nonce: bytes, evidence: bytes) -> Judgement | None:
-        """Verify an answer, or return None if it does not belong to the latest challenge."""
+        """Verify a response, or return None if it does not belong to the latest challenge."""
         ...
 
     def lapsed(self, participant: str) -> Judgement | None:
@@ -83,12 +83,12 @@ class Attested:
         return effects
 
     def _present_evidence(self, sender: NodeId, challenge: Challenge) -> list[Effect]:
-        participant, agreement = challenge.who, self._agreement
-        if sender not in agreement.validators or home_of(agreement, participant) != self._me:
+        participant, membership = challenge.who, self._agreement
+        if sender not in membership.validators or home_of(membership, participant) != self._me:
             return []
         if not 16 <= len(challenge.nonce) <= NONCE_LENGTH_MAX:
             return []
-        evidence = self._quote(agreement.keys[self._me], challenge.nonce)
+        evidence = self._quote(membership.keys[self._me], challenge.nonce)
         return [Send(sender, Shown(participant, challenge.nonce, evidence))]
 
 
@@ -110,10 +110,10 @@ class AttestingValidator(Attested):
         self._has_challenged = False
 
     def handle(self, event: Event) -> list[Effect]:
-        """Send challenges when the day opens and on retransmission, and verify the answers."""
+        """Send challenges when the day opens and on retransmission, and verify the responses."""
         match event:
-            case Received(sender, Shown() as shown):
-                return self._on_shown(sender, shown)
+            case Received(sender, Shown() as response):
+                return self._on_shown(sender, response)
         effects = super().handle(event)
         is_due = isinstance(event, TimerFired) and event.name in (START, AGAIN)
         if self.view.is_open and (is_due or not self._has_challenged):
@@ -127,8 +127,8 @@ class AttestingValidator(Attested):
 
     def _send_challenges(self) -> list[Effect]:
         effects: list[Effect] = []
-        agreement, admissions = self._agreement, self._admissions()
-        subjects = (*agreement.clients, *agreement.workers, *agreement.validators)
+        membership, admissions = self._agreement, self._admissions()
+        subjects = (*membership.clients, *membership.workers, *membership.validators)
         for participant in [
             subject
             for subject in subjects
@@ -139,24 +139,24 @@ class AttestingValidator(Attested):
                 continue
             if self._votes.get(participant, admission.ballots.get(self._me)) is False:
                 continue
-            home = agreement.home(participant)
-            nonce = self._assessor.ask(participant, agreement.keys[home])
-            lapsed = self._assessor.lapsed(participant)
-            if lapsed is not None:
-                effects += self._cast_vote(participant, lapsed)
+            process = membership.home(participant)
+            nonce = self._assessor.ask(participant, membership.keys[process])
+            expiry = self._assessor.lapsed(participant)
+            if expiry is not None:
+                effects += self._cast_vote(participant, expiry)
             elif nonce is not None:
-                effects.append(Send(home, Challenge(participant, nonce)))
+                effects.append(Send(process, Challenge(participant, nonce)))
         return effects
 
     def _on_shown(self, sender: NodeId, response: Shown) -> list[Effect]:
-        participant, agreement = response.who, self._agreement
+        participant, membership = response.who, self._agreement
         if (
-            home_of(agreement, participant) != sender
+            home_of(membership, participant) != sender
             or len(response.evidence) > EVIDENCE_LENGTH_MAX
         ):
             return []
-        judgement = self._assessor.judge(participant, response.nonce, response.evidence)
-        return [] if judgement is None else self._cast_vote(participant, judgement)
+        decision = self._assessor.judge(participant, response.nonce, response.evidence)
+        return [] if decision is None else self._cast_vote(participant, decision)
 
     def _cast_vote(self, participant: str, judgement: Judgement) -> list[Effect]:
         """Submit a vote, unless the same vote is already recorded or in flight."""

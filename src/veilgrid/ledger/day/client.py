@@ -1,4 +1,8 @@
-"""The participants of a day's ledger, and the client with which they write to and follow it."""
+"""The participants of a day's ledger, and the client with which they write to and follow it.
+
+Validators run the replicas. The operator, the sites and the workers that solve the sites' problems
+are clients. They are also *followers*: they accept a record once f + 1 validators report it.
+"""
 
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, Final
@@ -39,11 +43,12 @@ class Patience(msgspec.Struct, frozen=True):
     again_ns
         The interval at which missing data is requested again.
     site_ns, worker_ns
-        How long validators wait for a site's announcement and for a worker's solution.
+        How long validators wait for a site to announce its problem and for a worker to solve it.
     bids_ns
         How long the operator waits for bids, and for the sites' costs at the end.
     client_ns, view_ns, status_ns
-        See the ledger's client and replica.
+        The client's retransmission timeout, the view-change timeout, and the interval between the
+        replicas' status messages.
     batch_ns
         How long clients wait for more operations, and the primary for more requests [ledger 3.5].
     """
@@ -68,7 +73,7 @@ class LedgerAgreement(msgspec.Struct, frozen=True):
     flexible
         The indices of the sites that have flexible devices.
     groups
-        The process that runs the edge device of each bus.
+        The process that runs the controller of the site at each bus.
     keys
         The public signing key of each process.
     is_attested
@@ -174,8 +179,8 @@ class Clients:
         self._waiting[name] += [encode(operation) for operation in operations]
         if not self._delay_ns:
             return self._flush(name)
-        was_gathering, self._is_gathering = self._is_gathering, True
-        return [] if was_gathering else [SetTimer(_GATHERED, self._delay_ns)]
+        was_batching, self._is_gathering = self._is_gathering, True
+        return [] if was_batching else [SetTimer(_GATHERED, self._delay_ns)]
 
     def checkpoint(self, name: str) -> list[Effect]:
         """Request a certified checkpoint of the records so far."""
@@ -203,25 +208,25 @@ class Clients:
         return None
 
     def _flush(self, name: str) -> list[Effect]:
-        client, waiting = self._clients[name], self._waiting[name]
-        if not waiting or client.open_count:
+        client, queued = self._clients[name], self._waiting[name]
+        if not queued or client.open_count:
             return []
-        now, self._waiting[name] = waiting[:_OPERATIONS_MAX], waiting[_OPERATIONS_MAX:]
-        return self._adapt_effects(name, client.submit(tuple(now)))
+        batch, self._waiting[name] = queued[:_OPERATIONS_MAX], queued[_OPERATIONS_MAX:]
+        return self._adapt_effects(name, client.submit(tuple(batch)))
 
     def _adapt_effects(self, name: str, effects: list[Effect]) -> list[Effect]:
-        remaining: list[Effect] = []
+        adapted: list[Effect] = []
         for effect in effects:
             match effect:
                 case SetTimer(timer, delay_ns):
-                    remaining.append(SetTimer(f"{timer} {name}", delay_ns))
+                    adapted.append(SetTimer(f"{timer} {name}", delay_ns))
                 case Persist(record):
-                    remaining.append(Persist(ClientRecord(name, record)))
+                    adapted.append(Persist(ClientRecord(name, record)))
                 case Decide(Executed()):
                     pass
                 case _:
-                    remaining.append(effect)
-        return remaining
+                    adapted.append(effect)
+        return adapted
 
 
 class LedgerClient:
@@ -246,17 +251,17 @@ class LedgerClient:
 
     def again(self) -> list[Effect]:
         """Request records that may be missing, and set the timer for the next request."""
-        ask = FetchRecords(self._follower.position)
+        request = FetchRecords(self._follower.position)
         return [
-            *(Send(NodeId(name), ask) for name in self.agreement.validators),
+            *(Send(NodeId(name), request) for name in self.agreement.validators),
             SetTimer(AGAIN, self.agreement.patience.again_ns),
         ]
 
     def handle(self, event: Received | TimerFired) -> list[Effect] | None:
         """Handle an event that concerns clients or records; return None for any other."""
         match event:
-            case Received(sender, Bulletin() as bulletin):
-                for record in self._follower.take(sender, bulletin):
+            case Received(sender, Bulletin() as announcement):
+                for record in self._follower.take(sender, announcement):
                     self.view.fold(record)
                 return []
         return self.clients.handle(event)

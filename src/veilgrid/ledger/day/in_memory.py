@@ -3,6 +3,9 @@
 The replicas are the same as in a deployment, but messages are delivered immediately, no clock runs
 and nothing fails. The records, votes and proofs are the same too, so a third party can verify the
 export.
+
+A *step* is one iteration on the ledger. In each step, a flexible site has a *task*: an optimisation
+problem that a worker solves.
 """
 
 import hashlib
@@ -138,9 +141,9 @@ class InMemoryLedger:
         self, bids: Mapping[str, bytes], rigid: Sequence[str], redundancy: int, draw: Randomness
     ) -> None:
         sites = tuple(client_of(site) for site in bids)
-        fixed_sites = tuple(client_of(site) for site in rigid)
+        inflexible_clients = tuple(client_of(site) for site in rigid)
         day, values = self.day, {name: draw.octets(REVEAL_LENGTH) for name in self._validators}
-        self.write({OPERATOR: [OpenDay(day, sites, redundancy, fixed_sites)]})
+        self.write({OPERATOR: [OpenDay(day, sites, redundancy, inflexible_clients)]})
         self.write({client_of(site): [Bid(day, digest)] for site, digest in bids.items()})
         self.write({n: [SealBeacon(day, seal_of(v, n, day))] for n, v in values.items()})
         self.write({OPERATOR: [CloseBids(day)]})
@@ -205,9 +208,9 @@ class InMemoryLedger:
         proposal = ProposeIteration(
             self.day, self.step, digest, residual_of(primal), residual_of(dual), is_last
         )
-        is_taken = self._vote_on(proposal, is_accepted=is_accepted)
-        self.step += int(is_taken)
-        return is_taken
+        is_approved = self._vote_on(proposal, is_accepted=is_accepted)
+        self.step += int(is_approved)
+        return is_approved
 
     def _vote_on(
         self, proposal: ProposeIteration | ProposeSettlement, *, is_accepted: bool
@@ -215,17 +218,20 @@ class InMemoryLedger:
         self.write({OPERATOR: [proposal]})
         vote = Approve(self.day, subject_of(proposal), is_accepted)
         results = self.write({name: [vote] for name in self.voters})
-        settled = [
+        decisions = [
             operation
             for outputs in results.values()
             for operation in outputs
             if isinstance(operation, Settled)
         ]
-        invariant(len(settled) == 1, "a quorum settles a proposal once")
-        return settled[0].is_accepted
+        invariant(len(decisions) == 1, "a quorum decides a proposal once")
+        return decisions[0].is_accepted
 
     def settle(self, payments: Mapping[str, int]) -> None:
-        """Record all payments, in micro-units by site. The operator takes the balance."""
+        """Record each site's payment in millionths of a currency unit.
+
+        The operator takes the balance.
+        """
         entries = [(client_of(site), amount) for site, amount in payments.items()]
         entries.append((OPERATOR, -sum(payments.values())))
         self._vote_on(ProposeSettlement(self.day, tuple(entries)), is_accepted=True)

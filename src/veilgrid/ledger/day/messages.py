@@ -14,7 +14,7 @@ class Bulletin(msgspec.Struct, frozen=True, tag=True):
 
 
 class FetchRecords(msgspec.Struct, frozen=True, tag=True):
-    """A follower asks for records from this position on."""
+    """A request for the records from this position on, by a process without a replica."""
 
     first: int
 
@@ -27,7 +27,7 @@ class Challenge(msgspec.Struct, frozen=True, tag=True):
 
 
 class Shown(msgspec.Struct, frozen=True, tag=True):
-    """Attestation evidence for ``who``, bound to the process's key and the validator's nonce."""
+    """A participant's attestation evidence, bound to its process's key and a validator's nonce."""
 
     who: str
     nonce: bytes

@@ -1,6 +1,8 @@
 """A validator's replica for one day: it orders and publishes records and generates the beacon.
 
-Each scheme adds its own checks on top of this.
+Each scheme adds its own checks on top of this. The *beacon* is the day's random value, which the
+validators generate by commit and reveal. *Followers* are the processes without a replica. A *step*
+is one iteration on the ledger. Handlers do no I/O and return effects (:mod:`veilgrid.machine`).
 """
 
 import hashlib
@@ -116,17 +118,19 @@ class DayReplica:
         return [*effects, *self._act()]
 
     def _take(self, event: Event) -> list[Effect]:
-        again = SetTimer(AGAIN, self.agreement.patience.again_ns)
+        retry_timer = SetTimer(AGAIN, self.agreement.patience.again_ns)
         match event:
             case TimerFired(name) if name == START:
-                return [*self._step_replica(event), *self.clients.start(), again]
+                return [*self._step_replica(event), *self.clients.start(), retry_timer]
             case TimerFired(name) if name == AGAIN:
-                return [*self._fetch(), again]
+                return [*self._fetch(), retry_timer]
             case TimerFired("beacon"):
                 return self._miss_reveals()
             case Received(sender, FetchRecords(first)) if sender in self.agreement.followers:
                 records = self.replica.service.records
-                return [Send(sender, part) for part in bulletins(records, max(0, first))]
+                return [
+                    Send(sender, announcement) for announcement in bulletins(records, max(0, first))
+                ]
             case Received(sender, Request(client=client) as request) if sender == self._home(
                 client
             ):
@@ -141,21 +145,21 @@ class DayReplica:
         return []
 
     def _home(self, client: str) -> str:
-        known = client.startswith("site:") and bus_of(client) in self.agreement.groups
-        return str(self.agreement.home(client)) if known else client
+        is_site = client.startswith("site:") and bus_of(client) in self.agreement.groups
+        return str(self.agreement.home(client)) if is_site else client
 
     def _step_replica(self, event: Event) -> list[Effect]:
         """Step the replica; replies to sites go to the processes that hold them."""
-        remaining: list[Effect] = []
+        adapted: list[Effect] = []
         for effect in self.replica.handle(event):
             match effect:
                 case Send(to, message) if to.startswith("site:"):
-                    remaining.append(Send(self.agreement.home(to), message))
+                    adapted.append(Send(self.agreement.home(to), message))
                 case Decide(Confirmed() | CaughtUp()) if not self.tells_all:
                     pass
                 case _:
-                    remaining.append(effect)
-        return remaining
+                    adapted.append(effect)
+        return adapted
 
     def _follow(self) -> list[Effect]:
         """Apply newly executed records to the view and send them to followers."""
@@ -164,18 +168,18 @@ class DayReplica:
         if first >= len(records):
             return []
         for data in records[first:]:
-            before = self.view.iteration
+            step = self.view.iteration
             self.view.fold(_record(data))
-            self._on_folded(before)
+            self._on_folded(step)
         self._position = len(records)
         return [
-            Send(NodeId(name), part)
-            for part in bulletins(records, first, 1)
+            Send(NodeId(name), announcement)
+            for announcement in bulletins(records, first, 1)
             for name in self.agreement.followers
         ]
 
     def _on_folded(self, before: int) -> None:
-        """React to one applied record; ``before`` is the step that it was recorded in."""
+        """React to one applied record, given the step in which it was recorded."""
 
     def _once(self, *key: Any) -> bool:
         """Return True on the first call with a key, and False afterwards."""
@@ -185,13 +189,14 @@ class DayReplica:
         return True
 
     def _act(self) -> list[Effect]:
+        """Perform the actions that the current view of the day calls for."""
         return self._beacon() if self.view.is_open else []
 
     def _beacon(self) -> list[Effect]:
         view, day, effects = self.view, self.agreement.day, list[Effect]()
         if not view.beacon and self.me not in view.seals and self._once("once", "seal"):
-            seal = seal_of(self._value, self.me, day)
-            effects += self.clients.submit(self.me, SealBeacon(day, seal))
+            commitment = seal_of(self._value, self.me, day)
+            effects += self.clients.submit(self.me, SealBeacon(day, commitment))
         quorum = self.replica.configuration.quorum
         is_due = not view.is_bidding and len(view.seals) >= quorum and not view.beacon
         if is_due and self._once("once", "missing"):

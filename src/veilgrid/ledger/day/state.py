@@ -40,7 +40,19 @@ class Performance(msgspec.Struct, frozen=True, array_like=True):
 
 
 class LedgerTask(msgspec.Struct, frozen=True):
-    """A site's problem in the current iteration, and its progress."""
+    """A site's problem in the current iteration, and its progress.
+
+    Attributes
+    ----------
+    problem
+        The digest of the problem.
+    dropped
+        The workers that were taken off the task and are not sampled again.
+    attempt
+        The number of worker assignments so far.
+    solutions, accepted
+        The digest of each worker's solution, and the workers whose solutions were accepted.
+    """
 
     problem: bytes
     workers: tuple[str, ...]
@@ -51,7 +63,22 @@ class LedgerTask(msgspec.Struct, frozen=True):
 
 
 class LedgerDay(msgspec.Struct, frozen=True):
-    """An open day; ``tasks`` belong to the current ``iteration``."""
+    """An open day; ``tasks`` belong to the current ``iteration``.
+
+    Attributes
+    ----------
+    redundancy
+        The number of workers that solve each task.
+    seals, reveals, missing
+        The validators' commitments to their parts of the random beacon, the revealed values, and
+        the validators that were skipped because they did not reveal in time.
+    last
+        The approved final iteration, once there is one.
+    votes
+        The undecided votes, by topic and validator.
+    rigid
+        The sites without flexibility, which have no tasks.
+    """
 
     sites: tuple[str, ...]
     redundancy: int
@@ -79,7 +106,7 @@ class LedgerDay(msgspec.Struct, frozen=True):
 
 
 class LedgerState(msgspec.Struct, frozen=True):
-    """Everything that ``apply`` may depend on."""
+    """The complete replicated state. ``closed`` holds each closed day's settlement digest."""
 
     days: dict[str, LedgerDay] = {}
     closed: dict[str, bytes] = {}
@@ -131,12 +158,12 @@ def cast(
 
 
 def forget(day: LedgerDay, key: str) -> LedgerDay:
-    """Drop the ballots on a question."""
+    """Discard the votes that were counted under ``key``."""
     return replace(day, votes={name: votes for name, votes in day.votes.items() if name != key})
 
 
 def excluded(day: LedgerDay, site: str, reason: str) -> LedgerDay:
     """Exclude a site and discard the results that were computed with it."""
     tasks = {name: task for name, task in day.tasks.items() if name != site}
-    excluded = {**day.excluded, site: reason}
-    return replace(day, excluded=excluded, tasks=tasks, proposal=None, votes={})
+    exclusions = {**day.excluded, site: reason}
+    return replace(day, excluded=exclusions, tasks=tasks, proposal=None, votes={})

@@ -1,4 +1,8 @@
-"""Follow a day's ledger: accept records that f + 1 validators report, and build a view of them."""
+"""Follow a day's ledger: accept records that f + 1 validators report, and build a view of them.
+
+A *step* is one iteration on the ledger. A *task* is a site's problem in one step, which a worker
+solves. The *beacon* is the day's random value, which validators generate by commit and reveal.
+"""
 
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
@@ -38,7 +42,7 @@ from veilgrid.ledger.pbft.service import Record
 AHEAD_MAX: Final = 20_000
 """The limit of records that are buffered beyond the first one without agreement."""
 PART_MAX: Final = 512
-"""The limit of records in one bulletin."""
+"""The limit of records in one announcement."""
 
 _record = msgspec.msgpack.Decoder(Record).decode
 
@@ -53,7 +57,7 @@ class Follower:
         self._said: dict[int, dict[str, bytes]] = {}
 
     def take(self, sender: str, bulletin: Bulletin) -> list[Record]:
-        """Count one bulletin and return the newly accepted records, in order."""
+        """Count one validator's announcement and return the newly accepted records, in order."""
         if sender not in self._validators or len(bulletin.records) > PART_MAX:
             return []
         for position, data in enumerate(bulletin.records, bulletin.first):
@@ -78,7 +82,7 @@ class Follower:
 
 
 def bulletins(records: Sequence[bytes], first: int, parts_max: int = 8) -> list[Bulletin]:
-    """Split the records from a position on into bulletins."""
+    """Split the records from a position on into announcements."""
     stop = min(len(records), first + parts_max * PART_MAX)
     return [
         Bulletin(start, tuple(records[start : min(start + PART_MAX, stop)]))
@@ -166,8 +170,8 @@ class DayView:
                 self.bids[record.client] = digest
             case CloseBids():
                 self.is_bidding = False
-                silent = [site for site in self.present if site not in self.bids]
-                self.excluded |= dict.fromkeys(silent, "no bid")
+                without_bid = [site for site in self.present if site not in self.bids]
+                self.excluded |= dict.fromkeys(without_bid, "no bid")
             case SealBeacon():
                 self.seals.add(record.client)
             case RevealBeacon():
@@ -190,24 +194,24 @@ class DayView:
                 self.tasks[site].solutions[client] = solution
             case ((Verdict(site=site) | Late(site=site)), Settled("solution", worker)):
                 self.tasks[site].accepted = worker
-            case ((Verdict(site=site) | Late(site=site)), Settled(why, worker, _, workers)):
+            case ((Verdict(site=site) | Late(site=site)), Settled(reason, worker, _, workers)):
                 task = self.tasks[site]
                 task.workers = workers
                 task.attempt += 1
                 task.solutions.pop(worker, None)
-                self.dropped.append((worker, why))
-            case Absent(who=who), Settled("site"):
-                self._exclude(who, "absent")
-            case Admit(who=who), Settled("admission", _, True):
-                self.admitted.add(who)
-            case Admit(who=who, reason=reason), Settled("admission"):
-                self.admitted.discard(who)
-                self.refused[who] = reason
-                if who in self.sites:
-                    self.bids.pop(who, None)
-                    self._exclude(who, "evidence refused")
-            case Absent(who=who), (Settled() | Fixed()):
-                self.given_up.add(who)
+                self.dropped.append((worker, reason))
+            case Absent(who=participant), Settled("site"):
+                self._exclude(participant, "absent")
+            case Admit(who=participant), Settled("admission", _, True):
+                self.admitted.add(participant)
+            case Admit(who=participant, reason=reason), Settled("admission"):
+                self.admitted.discard(participant)
+                self.refused[participant] = reason
+                if participant in self.sites:
+                    self.bids.pop(participant, None)
+                    self._exclude(participant, "evidence refused")
+            case Absent(who=participant), (Settled() | Fixed()):
+                self.given_up.add(participant)
                 self._on_beacon(result)
             case (ProposeIteration() | ProposeSettlement()) as proposal, Done():
                 self.proposal = proposal

@@ -1,4 +1,9 @@
-"""Sign, collect and apply a replica's checkpoints [ledger 5.1 to 5.3, 8]."""
+"""Sign, collect and apply a replica's checkpoints [ledger 5.1 to 5.3, 8].
+
+A configuration's *boundary* is the sequence number at which it replaces the previous one. A
+*lineage* is the chain of certified checkpoints from the first configuration to the current one.
+Handlers do no I/O and return effects (:mod:`veilgrid.machine`).
+"""
 
 from veilgrid.ledger.pbft._state import ReplicaState
 from veilgrid.ledger.pbft.checkpoint import checkpoint_accusation
@@ -43,8 +48,8 @@ class Checkpointing(ReplicaState):
         if sequence > self.service.sequence:
             self.transfer.aim(Lineage(self.steps, certificate))
             return []
-        moment = self.moments.get(sequence)
-        if moment is None or self.service.summary(moment) != certificate.summary:
+        version = self.moments.get(sequence)
+        if version is None or self.service.summary(version) != certificate.summary:
             self.is_halted = True
             return [Decide(Diverged(sequence))]
         self._settle(certificate)
@@ -61,12 +66,12 @@ class Checkpointing(ReplicaState):
         self.window.advance(sequence)
         self._written &= self.window.journalled()
         self.checkpoints.forget(sequence)
-        self.moments = {s: moment for s, moment in self.moments.items() if s >= sequence}
+        self.moments = {s: version for s, version in self.moments.items() if s >= sequence}
         if self.transfer.sequence <= sequence:
             self.transfer.target = None
-        following = self.moments[sequence].core.configuration
-        if following.number > self.configuration.number:
-            self.steps = (*self.steps, (certificate, following))
-            self._configure(following)
+        next_configuration = self.moments[sequence].core.configuration
+        if next_configuration.number > self.configuration.number:
+            self.steps = (*self.steps, (certificate, next_configuration))
+            self._configure(next_configuration)
             self._next, self._assigned = sequence + 1, {}
             self._pool = {k: r for k, r in self._pool.items() if k[0] in self._client_keys}

@@ -1,4 +1,8 @@
-"""Normal-case operation of pBFT: pre-prepare, prepare, commit and execution [ledger 3.1]."""
+"""Normal-case operation of pBFT: pre-prepare, prepare, commit and execution [ledger 3.1].
+
+Handlers do no I/O and return effects (:mod:`veilgrid.machine`). ``Persist`` writes to the
+*journal*, the replica's write-ahead log, and ``Decide`` reports an outcome to the host process.
+"""
 
 from veilgrid.errors import invariant
 from veilgrid.ledger.pbft._checkpointing import Checkpointing
@@ -31,10 +35,10 @@ class NormalCase(Checkpointing):
 
     def _on_request(self, sender: NodeId, request: Request) -> list[Effect]:
         client, number = request.client, request.number
-        last = self.service.last(client)
-        if client not in self._client_keys or not number <= last + CLIENT_WINDOW:
+        last_number = self.service.last(client)
+        if client not in self._client_keys or not number <= last_number + CLIENT_WINDOW:
             return []
-        if number <= last:
+        if number <= last_number:
             results = self.service.cached(client, number)
             if results is None or sender != client:
                 return []
@@ -94,19 +98,19 @@ class NormalCase(Checkpointing):
 
     def _collect_batch(self) -> Batch:
         """Return the next batch: requests in each client's order, within the limits."""
-        chosen: list[Request] = []
+        requests: list[Request] = []
         length = 0
         for (client, number), request in sorted(self._pool.items(), key=lambda item: item[0][1]):
-            last = max(self._assigned.get(client, 0), self.service.last(client))
+            last_number = max(self._assigned.get(client, 0), self.service.last(client))
             size = sum(map(len, request.operations))
-            if number != last + 1 or length + size > BATCH_LENGTH_MAX:
+            if number != last_number + 1 or length + size > BATCH_LENGTH_MAX:
                 continue
-            if len(chosen) == BATCH_REQUEST_COUNT_MAX:
+            if len(requests) == BATCH_REQUEST_COUNT_MAX:
                 break
             length += size
             self._assigned[client] = number
-            chosen.append(request)
-        return Batch(tuple(chosen))
+            requests.append(request)
+        return Batch(tuple(requests))
 
     def _propose(self) -> list[Effect]:
         """Propose batches while requests are pending and the window has room."""
@@ -118,8 +122,10 @@ class NormalCase(Checkpointing):
             and self._next - 1 - self.service.sequence < self.settings.pipeline
         ):
             batch = self._collect_batch()
-            change = self.service.change
-            if not batch.requests and (change is None or self._next > change.boundary):
+            reconfiguration = self.service.change
+            if not batch.requests and (
+                reconfiguration is None or self._next > reconfiguration.boundary
+            ):
                 break
             view, sequence, digest = self.views.view, self._next, batch_digest(batch)
             statement = (view, sequence, digest)
@@ -295,26 +301,26 @@ class NormalCase(Checkpointing):
 
     def _execute_one(self, proof: Confirmation, batch: Batch) -> list[Effect]:
         sequence, digest = proof.sequence, proof.digest
-        first = len(self.service.records)
-        done, is_due = self.service.execute(sequence, batch)
+        first_record = len(self.service.records)
+        executed, is_checkpoint_due = self.service.execute(sequence, batch)
         effects: list[Effect] = []
-        for request in done:
+        for request in executed:
             results = self.service.cached(request.client, request.number)
             invariant(results is not None, "the newest reply of a client is kept")
             effects.append(self._reply(request.client, request.number, results or ()))
             self._pool.pop((request.client, request.number), None)
-        is_written = digest in self._written or not batch.requests
-        written = Committed(proof, None if is_written else batch)
-        records = tuple(self.service.records[first:])
+        is_journalled = digest in self._written or not batch.requests
+        record = Committed(proof, None if is_journalled else batch)
+        records = tuple(self.service.records[first_record:])
         effects += [
-            Persist(written),
-            Decide(Confirmed(sequence, digest, first, records)),
+            Persist(record),
+            Decide(Confirmed(sequence, digest, first_record, records)),
         ]
         if self._next <= sequence:
             self._next = sequence + 1
         if self._next == sequence + 1:
             self._assigned = {}
-        if is_due:
+        if is_checkpoint_due:
             self.moments[sequence] = self.service.moment()
             effects += self._vouch(sequence)
         return effects

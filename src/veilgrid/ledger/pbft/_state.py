@@ -4,6 +4,9 @@ A replica is built in layers: this state, checkpoints (``_checkpointing``), norm
 (``_normal_case``), view changes (``_view_change_protocol``), retransmission and state transfer
 (``_state_transfer``), and the dispatcher with the journal (``replica``). Each layer calls only
 those below it, apart from two hooks that are declared here.
+
+Handlers do no I/O and return effects (:mod:`veilgrid.machine`). A *lineage* is the chain of
+certified checkpoints from the first configuration to the newest stable checkpoint.
 """
 
 from abc import ABC, abstractmethod
@@ -41,7 +44,7 @@ class ReplicaState(ABC):
         settings: ReplicaSettings | None,
         verify: Verify,
     ) -> None:
-        invariant(genesis.is_sound(), "the first configuration is sound")
+        invariant(genesis.is_sound(), "the first configuration is valid")
         self.me = me
         self.genesis = genesis
         self.settings = settings or ReplicaSettings()
@@ -109,12 +112,13 @@ class ReplicaState(ABC):
         return [Send(node, message) for node in self._others]
 
     def _accuse(self, accusation: Accusation | None) -> list[Effect]:
+        """Report a proof of equivocation to the host process, once."""
         if accusation is None:
             return []
-        name = (accusation.culprit, accusation.kind, accusation.view, accusation.sequence)
-        if name in self._accused or len(self._accused) > 10_000:
+        key = (accusation.culprit, accusation.kind, accusation.view, accusation.sequence)
+        if key in self._accused or len(self._accused) > 10_000:
             return []
-        self._accused.add(name)
+        self._accused.add(key)
         return [Decide(accusation)]
 
     # -- hooks that the higher layers implement --------------------------------------------------

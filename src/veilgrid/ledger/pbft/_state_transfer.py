@@ -1,4 +1,8 @@
-"""Retransmission to lagging peers, and state transfer from them [ledger 5.4, 5.5]."""
+"""Retransmission to lagging peers, and state transfer from them [ledger 5.4, 5.5].
+
+A *lineage* is the chain of certified checkpoints from the first configuration to the newest stable
+checkpoint. Handlers do no I/O and return effects (:mod:`veilgrid.machine`).
+"""
 
 from typing import Final
 
@@ -86,8 +90,8 @@ class StateTransfer(ViewChangeProtocol):
                 if proposal.digest == NOTHING_DIGEST:
                     batch = NOTHING
                 if proposal.view == self.views.view and batch is not None:
-                    full = PrePrepare(*vote_statement(proposal), proposal.signature, batch)
-                    effects.append(Send(to, full))
+                    with_batch = PrePrepare(*vote_statement(proposal), proposal.signature, batch)
+                    effects.append(Send(to, with_batch))
             own_votes = (slot.prepares.get(self.me), slot.commits.get(self.me))
             effects += [Send(to, vote) for vote in own_votes if vote is not None]
         return effects
@@ -106,12 +110,12 @@ class StateTransfer(ViewChangeProtocol):
         return []
 
     def _on_fetch_state(self, sender: NodeId, request: FetchState) -> list[Effect]:
-        moment = self.moments.get(request.sequence)
-        if moment is None or request.sequence != self.window.low:
+        version = self.moments.get(request.sequence)
+        if version is None or request.sequence != self.window.low:
             lineage = self.lineage
             return [Send(sender, lineage)] if lineage is not None else []
         if self._served[0] != request.sequence:
-            self._served = (request.sequence, self.service.snapshot(moment))
+            self._served = (request.sequence, self.service.snapshot(version))
         part = part_of(request.sequence, self._served[1], request.part)
         return [Send(sender, part)] if part is not None else []
 
@@ -126,12 +130,12 @@ class StateTransfer(ViewChangeProtocol):
         invariant(lineage is not None, "a snapshot belongs to a target")
         if lineage is None or self.transfer.sequence <= self.service.sequence:
             return []
-        first = len(self.service.records)
+        first_record = len(self.service.records)
         if not self._install(lineage, result):
             return []  # The snapshot is forged, so the next tick asks another peer.
         effects: list[Effect] = [Persist(Installed(lineage, result))]
-        missed = tuple(self.service.records[first:])
-        effects.append(Decide(CaughtUp(self.service.sequence, first, missed)))
+        missed_records = tuple(self.service.records[first_record:])
+        effects.append(Decide(CaughtUp(self.service.sequence, first_record, missed_records)))
         effects.append(Decide(Anchored(lineage)))
         return [*effects, *self._execute()]
 

@@ -1,6 +1,9 @@
 """The view-change protocol: the view timer, leaving a view, and entering the next [ledger 4].
 
 The validation of view-change messages and the choice of batches are in ``view_change_rules``.
+
+Handlers do no I/O and return effects (:mod:`veilgrid.machine`). A :class:`Lineage` is the chain of
+certified checkpoints that leads to the target of a state transfer.
 """
 
 from typing import Final
@@ -39,19 +42,19 @@ class ViewChangeProtocol(NormalCase):
         """Keep the view timer running while a request is pending [ledger 4.1]."""
         if not self._is_active:
             return []
-        waiting = self._oldest_pending()
-        if waiting != self._watched:
+        oldest = self._oldest_pending()
+        if oldest != self._watched:
             if self._watched is not None:
                 self.views.attempts = 0
-            self._is_armed, self._watched = False, waiting
-        if waiting is None or self._is_armed:
+            self._is_armed, self._watched = False, oldest
+        if oldest is None or self._is_armed:
             return []
         return self._arm()
 
     def _arm(self) -> list[Effect]:
         self._is_armed = True
-        doubled = min(self.views.attempts, _ATTEMPTS_MAX)
-        return [SetTimer("view", self.settings.view_timeout_ns << doubled)]
+        doublings = min(self.views.attempts, _ATTEMPTS_MAX)
+        return [SetTimer("view", self.settings.view_timeout_ns << doublings)]
 
     def _on_view_timeout(self) -> list[Effect]:
         if not self._is_armed or not self.is_member:
@@ -80,24 +83,24 @@ class ViewChangeProtocol(NormalCase):
         effects: list[Effect] = []
         if change.stable is not None and change.stable.summary.sequence > self.service.sequence:
             self.transfer.aim(Lineage(self.steps, change.stable))
-        joinable = self.views.joinable(self.configuration.fault_max + 1)
-        if joinable is not None:
-            effects += self._leave(joinable)
+        view_to_join = self.views.joinable(self.configuration.fault_max + 1)
+        if view_to_join is not None:
+            effects += self._leave(view_to_join)
         return [*effects, *self._gather()]
 
     def _gather(self) -> list[Effect]:
-        """Act on a quorum of view changes: open the view as its primary, or wait for that."""
+        """Act on a quorum of view changes: send the new view as primary, or wait for it."""
         changes = self.views.for_view()
         if not self.views.is_changing or self.views.leaving_count < self.configuration.quorum:
             return []
         if self.primary != self.me or len(changes) < self.configuration.quorum:
             return [] if self._is_armed else self._arm()
         quorum = tuple(changes[: self.configuration.quorum])
-        _, chosen = selected(quorum)
+        _, required_proposals = selected(quorum)
         view = self.views.view
         proposals = tuple(
             self._notary.sign(self._signer, "pre-prepare", view, sequence, digest)
-            for sequence, digest in chosen
+            for sequence, digest in required_proposals
         )
         unsigned = NewView(view, quorum, proposals, b"")
         signature = self._notary.sign(self._signer, "new-view", *new_view_statement(unsigned))
@@ -105,12 +108,12 @@ class ViewChangeProtocol(NormalCase):
         return [Persist(EnteredView(new_view)), *self._broadcast(new_view), *self._enter(new_view)]
 
     def _on_new_view(self, new_view: NewView) -> list[Effect]:
-        is_open = new_view.view > self.views.view or (
+        is_ahead = new_view.view > self.views.view or (
             new_view.view == self.views.view and self.views.is_changing
         )
         if (
             not self.is_member
-            or not is_open
+            or not is_ahead
             or new_view.view >> VIEW_BITS != self.configuration.number
         ):
             return []
@@ -134,12 +137,15 @@ class ViewChangeProtocol(NormalCase):
         return [*effects, *self._resume()]
 
     def _enter_silently(self, new_view: NewView) -> QuorumCertificate | None:
-        stable, chosen = self.views.enter(new_view)
+        """Install a new view without sending anything, and return its starting checkpoint."""
+        stable, required_proposals = self.views.enter(new_view)
         self._is_armed = False
         self._assigned = {}
         low = stable.summary.sequence if stable else 0
-        self._next = max(low, chosen[-1][0] if chosen else 0) + 1
-        for (sequence, digest), signature in zip(chosen, new_view.proposals, strict=True):
+        self._next = max(low, required_proposals[-1][0] if required_proposals else 0) + 1
+        for (sequence, digest), signature in zip(
+            required_proposals, new_view.proposals, strict=True
+        ):
             if self.window.contains(sequence):
                 self._accept(PrePrepare(new_view.view, sequence, digest, signature))
         return stable

@@ -80,7 +80,8 @@ class Transfer:
     Attributes
     ----------
     target
-        A checked lineage whose newest checkpoint lies ahead of this replica.
+        A verified chain of checkpoints from the first configuration, whose newest one lies ahead of
+        this replica.
     is_fresh
         Whether a part has arrived since the last timer tick.
     """

@@ -1,7 +1,10 @@
 """The ledger client, which accepts a result after f + 1 matching signed replies [ledger 3.4].
 
-Other machines may hold a :class:`Client` and pass events on to it; its only timer is called
-``ledger``.
+Other state machines (:mod:`veilgrid.machine`) may hold a :class:`Client` and pass events on to it;
+its only timer is called ``ledger``.
+
+The client learns of membership changes from a :class:`Lineage`, the chain of certified checkpoints
+from the first configuration on.
 """
 
 from collections import Counter, deque
@@ -63,11 +66,12 @@ class Client:
     genesis
         The first configuration.
     records
-        The journal's records. Unanswered requests are sent again.
+        The records of the write-ahead log. Unanswered requests are sent again.
     patience_ns
         The timeout after which a request goes to all replicas. It doubles up to 64 times its value.
     asks_all
-        Whether to send to all replicas at once, for engines whose next proposer is unknown.
+        Whether to send to all replicas at once, for consensus engines whose next proposer is
+        unknown.
     first_operations
         Submitted at the first start, one request each.
     """
@@ -129,13 +133,13 @@ class Client:
             case Received(sender, Reply() as reply) if sender == reply.replica:
                 return self._on_reply(reply)
             case Received(_, Lineage() as lineage):
-                following = lineage_end(self._notary, self._genesis, lineage)
-                if following is not None and following.number > self.configuration.number:
-                    self._follow(following)
+                configuration = lineage_end(self._notary, self._genesis, lineage)
+                if configuration is not None and configuration.number > self.configuration.number:
+                    self._follow(configuration)
         return []
 
     def submit(self, operations: tuple[bytes, ...]) -> list[Effect]:
-        """Ask for ``operations`` to be executed together; an ``Executed`` is decided later."""
+        """Submit ``operations`` to be executed together. The outcome ``Executed`` follows later."""
         self._waiting.append(tuple(operations))
         return [*self._admit(), *self._arm()]
 
@@ -187,7 +191,7 @@ class Client:
             return []
         views = sorted(other.view for other in replies.values() if other.results == results)
         self._view = max(self._view, views[0])
-        invariant(count == self.configuration.fault_max + 1, "an answer is given once")
+        invariant(count == self.configuration.fault_max + 1, "a result is reported once")
         del self._open[reply.number], self._replies[reply.number]
         self._patience = 0
         return [

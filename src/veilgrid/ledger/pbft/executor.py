@@ -1,6 +1,7 @@
-"""Execute, answer and certify requests that an external engine has ordered [ledger 11.4].
+"""Execute, answer and certify requests that an external consensus engine has ordered.
 
-To clients, followers and verifiers of an export, it looks like a built-in replica.
+The engine is CometBFT [ledger 11.4]. To clients and to verifiers of an export, the executor looks
+like a built-in replica. It does no I/O and returns effects (:mod:`veilgrid.machine`).
 """
 
 from collections.abc import Sequence
@@ -45,14 +46,14 @@ class Executor:
     Parameters
     ----------
     records
-        The journal's records, oldest first.
+        The records of the write-ahead log, oldest first.
     again_ns
         The interval at which the last checkpoint is resent, for validators that were offline.
 
     Attributes
     ----------
     lineage
-        The newest of its own checkpoints that a quorum has signed.
+        The certificate of the newest of its own checkpoints that a quorum has signed.
     """
 
     def __init__(
@@ -95,10 +96,10 @@ class Executor:
         return []
 
     def _execute(self, ordered: Ordered) -> list[Effect]:
-        done, is_due = self.service.execute(ordered.sequence, ordered.batch)
+        executed, is_checkpoint_due = self.service.execute(ordered.sequence, ordered.batch)
         effects: list[Effect] = [Persist(ordered)]
-        effects += [reply for request in done for reply in self._reply(request)]
-        if is_due:
+        effects += [reply for request in executed for reply in self._reply(request)]
+        if is_checkpoint_due:
             summary = self.service.summary(self.service.moment())
             signature = self._notary.sign(self._signer, "checkpoint", summary)
             effects += self._count(Checkpoint(summary, self.me, signature))

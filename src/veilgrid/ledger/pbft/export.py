@@ -4,6 +4,9 @@ An export is one JSON object with bytes in hex. It proves that a quorum of the r
 from the first configuration signed the Merkle root of exactly these records [ledger 6.2]. The
 verifier must obtain the ledger's identifier, the digest of the first configuration, from another
 source.
+
+The *lineage* in an export is the chain of certified checkpoints that leads from the first
+configuration through every membership change to the exported checkpoint.
 """
 
 from dataclasses import dataclass, field
@@ -38,7 +41,7 @@ PROOF_FORMAT: Final = "veilgrid ledger proof 1"
 
 
 class ExportFile(msgspec.Struct, frozen=True, kw_only=True):
-    """The content of an export. Without ``records`` it only serves as an anchor for proofs."""
+    """The content of an export. Without ``records`` it only provides the root for proofs."""
 
     format: str
     genesis: str
@@ -175,8 +178,8 @@ def check_export(
     name
         The name of the file in error messages.
     ledger : 32 bytes
-        Expected digest of the first configuration; None trusts the file about who the replicas
-        were at first.
+        The expected digest of the first configuration. With None, the file's own list of the first
+        replicas is trusted.
     verify
         The signature verification function.
 
@@ -206,7 +209,7 @@ def check_export(
         summary.sequence,
         summary.record_count,
         summary.record_root,
-        tuple(vouch.replica for vouch in lineage.stable.vouches),
+        tuple(entry.replica for entry in lineage.stable.vouches),
         tuple(problems),
     )
 
@@ -247,13 +250,13 @@ def check_proof(data: bytes, name: str, checked: CheckedExport) -> list[str]:
         return [f"the proof covers {proof.size} records, but the export has {checked.record_count}"]
     if proof.kind == "inclusion":
         leaf = leaf_hash(_parse_hex(proof.record, name, "record"))
-        is_shown = inclusion_holds(leaf, proof.index, proof.size, path, checked.root)
-        return [] if is_shown else ["the proof does not show that the record is in the ledger"]
+        is_valid = inclusion_holds(leaf, proof.index, proof.size, path, checked.root)
+        return [] if is_valid else ["the proof does not show that the record is in the ledger"]
     if proof.kind == "consistency":
         first_root = _parse_hex(proof.first_root, name, "first_root")
-        is_shown = consistency_holds(proof.first_size, proof.size, path, first_root, checked.root)
+        is_valid = consistency_holds(proof.first_size, proof.size, path, first_root, checked.root)
         return (
-            [] if is_shown else ["the proof does not show that the ledger extends the earlier one"]
+            [] if is_valid else ["the proof does not show that the ledger extends the earlier one"]
         )
     finding = Finding(f"{name}, kind", f"found {proof.kind!r}, expected inclusion or consistency")
     raise InputError([finding])

@@ -3,6 +3,9 @@
 A leaf is SHA-256(0x00 | entry), a node SHA-256(0x01 | left | right). The tree of n > 1 entries
 splits at the largest power of two below n [RFC 9162, section 2.1]. Hashes of complete subtrees are
 kept by level, so appending costs O(1) on average and a root or a proof O(log n).
+
+The verifiers use the RFC's variables ``fn`` and ``sn``: the indices, at the current level, of the
+node on the path and of the last node.
 """
 
 import hashlib
@@ -64,7 +67,7 @@ class MerkleTree:
     def inclusion(self, index: int, size: int | None = None) -> list[bytes]:
         """Return the audit path of entry ``index`` in the tree of the first ``size`` entries.
 
-        Hashes from the leaf's sibling upwards [RFC 9162, section 2.1.3].
+        The path lists the hashes from the leaf's sibling upwards [RFC 9162, section 2.1.3].
         """
         size = len(self) if size is None else size
         invariant(0 <= index < size <= len(self), "the entry is in the tree")
@@ -83,7 +86,7 @@ class MerkleTree:
     def consistency(self, first: int, second: int | None = None) -> list[bytes]:
         """Return the proof that the tree of ``second`` entries begins with that of ``first``.
 
-        [RFC 9162, section 2.1.4].
+        See [RFC 9162, section 2.1.4].
         """
         second = len(self) if second is None else second
         invariant(0 < first <= second <= len(self), "the smaller tree comes first")

@@ -3,6 +3,9 @@
 Every signature covers a canonical encoding: msgpack of a tuple of fixed fields that begins with the
 digest of the ledger's first configuration, under a domain that names the kind of statement. No
 statement contains a map, so each has exactly one encoding.
+
+An *outcome* is an event that a replica or client reports to its host process. A *record* is one
+executed operation with its result.
 """
 
 import hashlib
@@ -82,7 +85,8 @@ class Configuration(msgspec.Struct, frozen=True, tag=True):
         names = [member.node for member in (*self.replicas, *self.clients)]
         keys = [member.verify_key for member in (*self.replicas, *self.clients)]
         replica_keys = [member.verify_key for member in self.replicas]
-        shared = {member.verify_key for member in self.clients}  # One process may hold several.
+        # Clients may share a key, because one process can run several of them.
+        client_keys = {member.verify_key for member in self.clients}
         return (
             0 <= self.number < 1 << 30
             and 1 <= len(self.replicas) <= 100
@@ -90,7 +94,7 @@ class Configuration(msgspec.Struct, frozen=True, tag=True):
             and len(self.clients) <= 10_000
             and len(set(names)) == len(names)
             and len(set(replica_keys)) == len(replica_keys)
-            and not shared & set(replica_keys)
+            and not client_keys & set(replica_keys)
             and all(0 < len(name) <= 100 for name in names)
             and all(len(key) == KEY_LENGTH for key in keys)
         )
@@ -162,7 +166,10 @@ class Confirmation(msgspec.Struct, frozen=True, tag=True):
 
 
 class Summary(msgspec.Struct, frozen=True):
-    """Digests of all state that replicas must agree on after ``sequence`` [ledger 5]."""
+    """Digests of all state that replicas must agree on after ``sequence`` [ledger 5].
+
+    ``client_digest`` covers the client table and the configuration state.
+    """
 
     sequence: int
     record_count: int
@@ -250,7 +257,7 @@ class FetchedBatch(msgspec.Struct, frozen=True, tag=True):
 
 
 class Lineage(msgspec.Struct, frozen=True, tag=True):
-    """The certificates of all configuration changes, followed by the newest checkpoint."""
+    """A chain of certified checkpoints: one per configuration change, then the newest one."""
 
     steps: tuple[tuple[QuorumCertificate, Configuration], ...]
     stable: QuorumCertificate
@@ -397,11 +404,11 @@ class Notary:
     ) -> bool:
         """Return whether ``needed`` distinct members signed this and no non-member is listed."""
         listed = tuple(vouches)
-        names = {vouch.replica for vouch in listed}
+        names = {entry.replica for entry in listed}
         if len(names) != len(listed) or not needed <= len(listed) <= len(keys):
             return False
         return all(
-            self.check(keys.get(vouch.replica), kind, vouch.signature, *fields) for vouch in listed
+            self.check(keys.get(entry.replica), kind, entry.signature, *fields) for entry in listed
         )
 
 
@@ -409,7 +416,10 @@ def signed_request(
     notary: Notary, signer: Signs, client: str, number: int, operations: tuple[bytes, ...]
 ) -> Request:
     """Return a request as its client signs it."""
-    invariant(is_bounded(Request(client, number, operations, bytes(64))), "a request fits")
+    invariant(
+        is_bounded(Request(client, number, operations, bytes(64))),
+        "a request is within the size limits",
+    )
     signature = notary.sign(signer, "request", client, number, operations)
     return Request(client, number, operations, signature)
 
@@ -444,17 +454,17 @@ def certificate_holds(
 
 
 def lineage_end(notary: Notary, genesis: Configuration, lineage: Lineage) -> Configuration | None:
-    """Follow a lineage from the first configuration; None if a step is invalid [ledger 8]."""
+    """Return the configuration at the end of a lineage, or None if it is invalid [ledger 8]."""
     configuration = genesis
-    for certificate, following in lineage.steps:
+    for certificate, next_configuration in lineage.steps:
         if (
             not certificate_holds(notary, configuration, certificate)
-            or following.digest() != certificate.summary.configuration_digest
-            or following.number != configuration.number + 1
-            or not following.is_sound()
+            or next_configuration.digest() != certificate.summary.configuration_digest
+            or next_configuration.number != configuration.number + 1
+            or not next_configuration.is_sound()
         ):
             return None
-        configuration = following
+        configuration = next_configuration
     if configuration.digest() != lineage.stable.summary.configuration_digest:
         return None
     if lineage.steps and lineage.steps[-1][0] == lineage.stable:

@@ -1,9 +1,11 @@
 """A pBFT replica, implemented as a state machine without I/O [ledger 1; ledger 3].
 
-The primary of a view orders requests in three phases [Castro and Liskov 2002]. A replica journals
-each vote before sending it, so it cannot contradict itself after a restart. No message from a peer
-raises an exception, and provable misbehaviour becomes an
+The primary of a view orders requests in three phases [Castro and Liskov 2002]. A replica writes
+each vote to its journal (the write-ahead log) before sending it, so it cannot contradict itself
+after a restart. No message from a peer raises an exception, and provable misbehaviour becomes an
 :class:`~veilgrid.ledger.pbft.messages.Accusation`. The threat model is in [privacy 3].
+
+A :class:`Lineage` is the chain of certified checkpoints from the first configuration on.
 """
 
 from collections.abc import Callable, Sequence
@@ -111,9 +113,9 @@ class Replica(StateTransfer):
         return []
 
     def _on_message(self, sender: NodeId, message: Any) -> list[Effect]:
-        vote = self._votes.get(type(message))
-        if vote is not None:
-            return vote(message)
+        handler = self._votes.get(type(message))
+        if handler is not None:
+            return handler(message)
         match message:
             case Request():
                 return self._on_request(sender, message)
@@ -168,11 +170,11 @@ class Replica(StateTransfer):
 
     def _recover_committed(self, proof: Confirmation, batch: Batch | None) -> None:
         sequence, digest = proof.sequence, proof.digest
-        known = self.window.batches.get(digest, NOTHING) if batch is None else batch
-        invariant(batch_digest(known) == digest, "the journal holds each confirmed batch")
-        self.window.batches[digest] = known
+        known_batch = self.window.batches.get(digest, NOTHING) if batch is None else batch
+        invariant(batch_digest(known_batch) == digest, "the journal holds each confirmed batch")
+        self.window.batches[digest] = known_batch
         self.window.slot(sequence).proof = proof
         self._next = max(self._next, sequence + 1)
-        _, is_due = self.service.execute(sequence, known)
-        if is_due:
+        _, is_checkpoint_due = self.service.execute(sequence, known_batch)
+        if is_checkpoint_due:
             self.moments[sequence] = self.service.moment()

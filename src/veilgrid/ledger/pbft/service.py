@@ -39,7 +39,7 @@ class Context(NamedTuple):
     sequence, position
         The sequence number of its batch, and the position of its record.
     head : 32 bytes
-        Digest of all batches before this one: fixed before the batch was proposed.
+        The chained digest of all earlier batches, which does not depend on this batch.
     """
 
     client: str
@@ -87,7 +87,7 @@ class Record(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Change(msgspec.Struct, frozen=True, array_like=True):
-    """A change of configuration that a quorum approved, and where it takes effect."""
+    """An approved configuration, and the sequence number at which it takes effect."""
 
     configuration: Configuration
     boundary: int
@@ -156,7 +156,7 @@ class Service:
         return entry.last if entry else 0
 
     def cached(self, client: str, number: int) -> tuple[bytes, ...] | None:
-        """Return the results of an executed request, while they are kept."""
+        """Return the results of an executed request, while they are cached."""
         entry = self.clients.get(client)
         return dict(entry.results).get(number) if entry else None
 
@@ -167,25 +167,25 @@ class Service:
         """
         invariant(sequence == self.sequence + 1, "batches are executed in order")
         self.sequence = sequence
-        is_due = sequence % self.interval == 0
-        done: list[Request] = []
+        is_checkpoint_due = sequence % self.interval == 0
+        executed: list[Request] = []
         for request in batch.requests:
             if not self._is_next(request):
                 continue
             results = []
             for operation in request.operations:
-                is_due = is_due or operation == CHECKPOINT_OPERATION
+                is_checkpoint_due = is_checkpoint_due or operation == CHECKPOINT_OPERATION
                 results.append(self._apply(request, operation))
             entry = self.clients.get(request.client)
             recent = (*(entry.results if entry else ()), (request.number, tuple(results)))
             self.clients[request.client] = ClientEntry(request.number, recent[-CLIENT_WINDOW:])
-            done.append(request)
+            executed.append(request)
         self.head = digest_of("head", self.head + batch_digest(batch))
         if self.change is not None and self.change.boundary == sequence:
             self.configuration = self.change.configuration
             self.change, self.approvals = None, {}
-            is_due = True
-        return done, is_due
+            is_checkpoint_due = True
+        return executed, is_checkpoint_due
 
     def _is_next(self, request: Request) -> bool:
         return request.number == self.last(request.client) + 1
@@ -232,7 +232,7 @@ class Service:
 
     def moment(self) -> Moment:
         """Return a reference to the current state, from which a snapshot can be made later."""
-        core = Core(
+        metadata = Core(
             self.sequence,
             self.head,
             self.configuration,
@@ -240,10 +240,10 @@ class Service:
             self.change,
             tuple(sorted(self.clients.items(), key=lambda item: item[0])),
         )
-        return Moment(self.state, core, len(self.records))
+        return Moment(self.state, metadata, len(self.records))
 
     def summary(self, moment: Moment) -> Summary:
-        """Return the digests of a moment."""
+        """Return the checkpoint summary of a version of the state."""
         return Summary(
             moment.core.sequence,
             moment.record_count,
@@ -255,7 +255,7 @@ class Service:
         )
 
     def snapshot(self, moment: Moment) -> bytes:
-        """Serialise the complete state at a moment."""
+        """Serialise a version of the complete state."""
         records = tuple(self.records[: moment.record_count])
         return encode(Snapshot(moment.core, self.application.encode(moment.state), records))
 
@@ -268,17 +268,17 @@ class Service:
             state = self.application.decode(snapshot.state)
         except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
             return None
-        core = snapshot.core
+        metadata = snapshot.core
         service = replace(
             self,
-            configuration=core.configuration,
+            configuration=metadata.configuration,
             tree=MerkleTree(snapshot.records),
             records=list(snapshot.records),
-            clients=dict(core.clients),
-            approvals=dict(core.approvals),
-            change=core.change,
+            clients=dict(metadata.clients),
+            approvals=dict(metadata.approvals),
+            change=metadata.change,
         )
-        service.sequence, service.head, service.state = core.sequence, core.head, state
+        service.sequence, service.head, service.state = metadata.sequence, metadata.head, state
         return service if service.summary(service.moment()) == summary else None
 
 

@@ -8,14 +8,14 @@ MILLISECOND_NS: Final = 1_000_000
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ReplicaSettings:
-    """Replica settings. ``interval`` and ``window_length`` must be the same on all replicas.
+    """The settings of a replica. The first two must be the same on all replicas.
 
     Attributes
     ----------
     interval
-        Sequences between checkpoints.
+        The number of sequence numbers between two checkpoints.
     window_length
-        Sequences between the watermarks.
+        The distance between the low and the high watermark.
     pipeline
         The maximum number of batches that a primary has in flight.
     batch_delay_ns

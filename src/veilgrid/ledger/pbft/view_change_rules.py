@@ -66,7 +66,7 @@ class Rules:
         )
 
     def holds(self, change: ViewChange) -> bool:
-        """Return whether everything that ``change`` shows is genuine and bounded."""
+        """Return whether a view change and its certificates are authentic and within limits."""
         low = change.stable.summary.sequence if change.stable else 0
         keys = keys_of(self.configuration.replicas)
         sequences = [prepared.sequence for prepared in change.prepared]
@@ -75,7 +75,7 @@ class Rules:
             and change.view > self.configuration.first_view
             and len(sequences) <= self.window_length
             and all(low < sequence <= low + self.window_length for sequence in sequences)
-            and all(earlier < other for earlier, other in pairwise(sequences))
+            and all(earlier < later for earlier, later in pairwise(sequences))
             and all(prepared.view < change.view for prepared in change.prepared)
             and all(len(prepared.digest) == DIGEST_LENGTH for prepared in change.prepared)
             and self.notary.check(
@@ -104,10 +104,10 @@ class Rules:
         checked = list(known)
         if not all(change in checked or self.holds(change) for change in new.view_changes):
             return False
-        _, chosen = selected(new.view_changes)
-        return len(chosen) == len(new.proposals) and all(
+        _, required_proposals = selected(new.view_changes)
+        return len(required_proposals) == len(new.proposals) and all(
             self.notary.check(key, "pre-prepare", signature, new.view, sequence, digest)
-            for (sequence, digest), signature in zip(chosen, new.proposals, strict=True)
+            for (sequence, digest), signature in zip(required_proposals, new.proposals, strict=True)
         )
 
 
@@ -131,8 +131,9 @@ def selected(
 ) -> tuple[QuorumCertificate | None, list[tuple[int, bytes]]]:
     """Return the starting checkpoint and the required proposals of a new view [ledger 4.4].
 
-    The start is the highest stable checkpoint shown. Each sequence above it, up to the highest
-    prepared one, gets the batch that was prepared in the highest view, or nothing if none was.
+    The start is the highest stable checkpoint in the view changes. Each sequence above it, up to
+    the highest prepared one, gets the batch that was prepared in the highest view, or an empty
+    batch if none was.
     """
     changes = list(changes)
     stable = max(
@@ -180,8 +181,8 @@ class Views:
     def is_news(self, change: ViewChange) -> bool:
         """Return whether this view change is newer than the stored one of its sender."""
         previous = self.changes.get(change.replica)
-        is_open = change.view > self.view or (change.view == self.view and self.is_changing)
-        return is_open and (previous is None or previous.view < change.view)
+        is_ahead = change.view > self.view or (change.view == self.view and self.is_changing)
+        return is_ahead and (previous is None or previous.view < change.view)
 
     def for_view(self) -> list[ViewChange]:
         """Return the view changes for the present view, in a fixed order."""
@@ -200,8 +201,8 @@ class Views:
 
     def enter(self, new: NewView) -> tuple[QuorumCertificate | None, list[tuple[int, bytes]]]:
         """Enter a verified new view."""
-        stable, chosen = selected(new.view_changes)
+        stable, required_proposals = selected(new.view_changes)
         self.view, self.is_changing, self.new_view = new.view, False, new
-        self.chosen = dict(chosen)
+        self.chosen = dict(required_proposals)
         self.changes = {n: c for n, c in self.changes.items() if c.view > new.view}
-        return stable, chosen
+        return stable, required_proposals

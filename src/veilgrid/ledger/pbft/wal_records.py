@@ -39,7 +39,7 @@ class Committed(msgspec.Struct, frozen=True, tag=True):
 
 
 class Vouched(msgspec.Struct, frozen=True, tag=True):
-    """Written before the replica signs a checkpoint."""
+    """Written before the replica sends its signed checkpoint."""
 
     checkpoint: Checkpoint
 
@@ -63,7 +63,7 @@ class Stable(msgspec.Struct, frozen=True, tag=True):
 
 
 class Installed(msgspec.Struct, frozen=True, tag=True):
-    """A snapshot was downloaded, verified and installed."""
+    """A snapshot was downloaded and installed; ``lineage`` is its chain of certificates."""
 
     lineage: Lineage
     snapshot: bytes
@@ -102,4 +102,4 @@ RECORDS = (
     | Asked
     | Answered
 )
-"""The record types of a journal."""
+"""The record types of the write-ahead log."""

@@ -72,12 +72,12 @@ class Slot:
         tally = Counter((vote.view, vote.digest) for vote in self.commits.values())
         for (view, digest), count in tally.items():
             if count >= quorum:
-                vouches = [
+                signatures = [
                     Vouch(vote.replica, vote.signature)
                     for _, vote in sorted(self.commits.items())
                     if (vote.view, vote.digest) == (view, digest)
                 ]
-                return Confirmation(view, self.sequence, digest, tuple(vouches[:quorum]))
+                return Confirmation(view, self.sequence, digest, tuple(signatures[:quorum]))
         return None
 
 
@@ -105,18 +105,18 @@ class Window:
         return self.slots[sequence]
 
     def advance(self, low: int) -> None:
-        """Forget everything up to a stable checkpoint."""
+        """Discard everything up to a stable checkpoint."""
         self.low = low
         self.slots = {s: slot for s, slot in self.slots.items() if s > low}
-        used = self.journalled()
-        used |= {slot.proof.digest for slot in self.slots.values() if slot.proof}
-        self.batches = {digest: b for digest, b in self.batches.items() if digest in used}
+        referenced = self.journalled()
+        referenced |= {slot.proof.digest for slot in self.slots.values() if slot.proof}
+        self.batches = {digest: b for digest, b in self.batches.items() if digest in referenced}
 
     def journalled(self) -> set[bytes]:
-        """Return the digests that proposals and certificates in the journal keep alive.
+        """Return the digests that proposals and certificates in the write-ahead log refer to.
 
         After a restart exactly these are known, so only their batches may be left out of later
-        records; a proof that has not been executed is in memory only.
+        records; a commit certificate that has not been executed is in memory only.
         """
         proposals = [*(slot.proposal for slot in self.slots.values())]
         certificates = [*(slot.prepared for slot in self.slots.values())]
