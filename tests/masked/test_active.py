@@ -1,4 +1,4 @@
-"""A bordered system solves what a factored one would, whatever rows joined or left."""
+"""A bordered KKT system gives the same solution as a refactorised one."""
 
 import numpy as np
 import pytest
@@ -23,7 +23,7 @@ def drawn_system(seed: int):
 @given(seed=st.integers(0, 10**6))
 @settings(max_examples=30)
 def test_a_bordered_system_has_the_solution_of_the_whole_one(seed: int) -> None:
-    """A row that was forgotten, or one that still pushed, would make a warm solve wrong."""
+    """A missing row, or a stale multiplier, would make a warm-started solve wrong."""
     draw, quadratic, rows, bound = drawn_system(seed)
     width = len(quadratic)
     system = ActiveSystem(quadratic, rows, np.sort(draw.permutation(len(rows))[:6]))
@@ -63,7 +63,7 @@ def test_rows_that_repeat_each_other_have_no_factor() -> None:
 def test_a_problem_without_a_factor_is_solved_by_the_interior_point(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """A day in some hundreds of masked ones met such rows and stopped with a warning."""
+    """About one masked day in several hundred has such linearly dependent rows."""
     problem = MaskedProblem(
         quadratic=np.eye(2),
         linear=-np.array([3.0, 2.0]),

@@ -28,7 +28,7 @@ AGREEMENT = LedgerAgreement(
 
 
 class Inner:
-    """A validator that is open for bids and keeps what it is given to submit."""
+    """A fake validator whose day is open for bids and that stores its submitted operations."""
 
     def __init__(self) -> None:
         self.view = SimpleNamespace(is_open=True, excluded={})
@@ -45,7 +45,7 @@ class Inner:
 
 
 class Strict:
-    """Accept what says "good"; ask with one nonce."""
+    """A fake verifier that uses one nonce and accepts the evidence "good"."""
 
     def __init__(self) -> None:
         self.judged: list[str] = []
@@ -79,7 +79,7 @@ def asking() -> AttestingValidator:
 def test_evidence_is_shown_to_validators_for_ones_own_sites_under_ones_own_key(
     site: Attested,
 ) -> None:
-    """Evidence that anybody can ask for can be handed on to whoever is asked."""
+    """Evidence that anybody can request could be relayed to answer another challenge."""
     challenges = Received(NodeId("validator-2"), Challenge("site:a", NONCE))
     shown = Shown("site:a", NONCE, AGREEMENT.keys["site-1"] + NONCE)
     assert site.handle(challenges) == [Send(NodeId("validator-2"), shown)]
@@ -101,12 +101,12 @@ def test_evidence_is_shown_to_validators_for_ones_own_sites_under_ones_own_key(
 def test_other_questions_are_not_answered(
     site: Attested, sender: str, challenge: Challenge
 ) -> None:
-    """Each of these would be evidence for somebody else, or for nobody's question."""
+    """Each of these would be evidence for another participant or for no valid challenge."""
     assert site.handle(Received(NodeId(sender), challenge)) == []
 
 
 def test_everybody_but_the_operator_and_itself_is_asked(asking: AttestingValidator) -> None:
-    """Again at each turn, because messages get lost."""
+    """Challenges are repeated at each retransmission, because messages get lost."""
     for _ in range(2):
         effects = asking.handle(TimerFired(AGAIN))
         challenges = {e.message.who: e.to for e in effects if isinstance(e, Send)}

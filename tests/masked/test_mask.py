@@ -1,4 +1,4 @@
-"""A masked problem has the solution of the plain one, whatever the mask; slacks do not change."""
+"""Masking preserves the solution and the slacks of a problem, for every mask."""
 
 from dataclasses import replace
 
@@ -76,7 +76,7 @@ def plain_solution(form: StandardForm):
 @given(seed=st.integers(0, 10**6), name=st.sampled_from(sorted(OPTIONS)))
 @settings(max_examples=40)
 def test_a_masked_solution_recovers_to_the_plain_one(seed: int, name: str) -> None:
-    """Were it another, sites would follow plans that nobody wants."""
+    """With another solution, sites would follow suboptimal plans."""
     form = drawn_form(seed)
     key = draw_mask(form, SeededRandomness(seed), OPTIONS[name])
     problem = key.masked()
@@ -92,7 +92,7 @@ def test_a_masked_solution_recovers_to_the_plain_one(seed: int, name: str) -> No
 @given(seed=st.integers(0, 10**6))
 @settings(max_examples=25)
 def test_slacks_are_the_same_under_any_mask(seed: int) -> None:
-    """The audit rests on this identity: each row publishes its slack."""
+    """The audit rests on this identity: each constraint reveals its slack."""
     form = drawn_form(seed)
     draw = np.random.default_rng(seed)
     for number in range(2):
@@ -125,7 +125,7 @@ def test_the_random_matrix_has_the_stated_condition() -> None:
 
 
 def test_decoys_never_bind_and_scales_are_positive() -> None:
-    """A decoy that bound would cut off solutions."""
+    """A binding decoy would cut off solutions."""
     form = drawn_form(3)
     key = draw_mask(form, SeededRandomness(3), EVERY_OPTION)
     problem = key.masked()
@@ -141,7 +141,7 @@ def test_decoys_never_bind_and_scales_are_positive() -> None:
 
 
 def test_opposite_rows_are_found_through_scaling_and_order() -> None:
-    """The attack that makes the options of little use has to work, or the audit flatters."""
+    """The attack that defeats the masking options has to work, or the audit overstates privacy."""
     form = drawn_form(4)
     key = draw_mask(form, SeededRandomness(4), EVERY_OPTION)
     problem = key.masked()
@@ -160,7 +160,7 @@ def test_opposite_rows_are_found_through_scaling_and_order() -> None:
 def test_the_dense_solver_agrees_with_the_general_one_cold_and_warm(
     seed: int, is_strict: bool
 ) -> None:
-    """Kept factors must never make a solve wrong; costs are compared, as optima may not be one."""
+    """Cached factorisations must be harmless. Costs are compared, as optima may not be unique."""
     form = drawn_form(seed, is_strict=is_strict)
     key = draw_mask(form, SeededRandomness(seed))
     problem = key.masked()
@@ -177,7 +177,7 @@ def test_the_dense_solver_agrees_with_the_general_one_cold_and_warm(
 
 
 def test_a_certificate_looks_at_everything() -> None:
-    """Each condition alone must refuse: rows, signs, stationarity, gap, shape."""
+    """Each condition must reject on its own: feasibility, signs, stationarity, gap and shape."""
     form = drawn_form(6)
     key = draw_mask(form, SeededRandomness(6))
     problem = key.masked()
@@ -222,7 +222,7 @@ def test_a_feasible_stationary_point_with_a_gap_is_refused() -> None:
 
 
 def test_an_optimum_of_all_rows_but_one_is_refused() -> None:
-    """Stationarity and gap are perfect there; only the broken row gives it away."""
+    """Stationarity and gap are exact there, so only the violated constraint reveals it."""
     form = drawn_form(8)
     problem = draw_mask(form, SeededRandomness(8)).masked()
     good = DenseSolver(problem).solve(problem.linear)

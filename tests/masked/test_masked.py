@@ -1,4 +1,4 @@
-"""A masked day ends at the optimum, with the iterates of a plain one, and no worker is believed."""
+"""A masked day reaches the optimum with the unmasked iterates, and trusts no worker."""
 
 import hashlib
 from dataclasses import replace
@@ -87,7 +87,7 @@ def liars(kind: str, *nodes: str, since: int = 1) -> MaskedCast:
 
 @cache
 def six_bus(kind: str = "", node: str = "", since: int = 1):
-    """Run six-bus beside one liar or none, once for all tests that look at it."""
+    """Run six-bus with at most one Byzantine participant, and cache the result."""
     return watched_run(SIX, cast=liars(kind, node, since=since))
 
 
@@ -117,7 +117,7 @@ def plain_solution(program: QuadraticProgram, linear):
 
 
 def refined(program: QuadraticProgram, linear, magnified: float = 1e3):
-    """Solve, then solve for what is missing under a magnifying glass: digits beyond 1e-6."""
+    """Solve, then refine on the rescaled residual to obtain an accuracy better than 1e-6."""
     program = replace(program, linear=linear)
     x = plain_solution(program, linear)
     at = program.matrix @ x
@@ -177,7 +177,7 @@ def plain_answers(day, limits, iterations: list[Watched], settings: ExchangeSett
 def assert_as_plain(
     day, limits, iterations: list[Watched], settings: ExchangeSettings = EXCHANGE
 ) -> None:
-    """Near a target the answer is one; the cheapest answer to a price may be one of many."""
+    """The proximal solution is unique, but the best response to a price may not be."""
     for kind, masked, plain, (cost, least) in plain_answers(day, limits, iterations, settings):
         assert cost == pytest.approx(least, rel=1e-6, abs=1e-6)
         if kind == "near":
@@ -185,7 +185,7 @@ def assert_as_plain(
 
 
 def test_masked_iterates_are_those_of_plain_subproblems() -> None:
-    """If they drifted apart, masking would cost more than the optimum: six-bus binds limits."""
+    """If they drifted apart, masking would cost more than the optimum. Limits bind on six-bus."""
     day, limits, _, iterations = six_bus()
     assert len(iterations) > 10
     assert {entry.kind for entry in iterations} == {"tariff", "near"}
@@ -217,7 +217,7 @@ def test_masked_iterates_stay_plain_ones_when_penalties_change() -> None:
 @pytest.mark.slow
 @pytest.mark.parametrize("name", ["09"])
 def test_a_yingkou_day_is_planned_masked_within_its_goals(name: str) -> None:
-    """Published: 652 to 959 iterations and about 147 s a day."""
+    """The paper reports 652 to 959 iterations and about 147 s per day."""
     day, limits, outcome, iterations = watched_run(yingkou(name))
     plan = outcome.coordination
     assert plan.status is RunStatus.CONVERGED
@@ -235,7 +235,7 @@ def test_a_yingkou_day_is_planned_masked_within_its_goals(name: str) -> None:
 
 
 def test_a_worker_that_cheats_is_barred_and_replaced() -> None:
-    """The day ends as if it had never worked; only its claims are lost."""
+    """The day ends as if the worker had never taken part, and its solutions are discarded."""
     day, limits, outcome, _ = six_bus("infeasible", "worker-1")
     assert outcome.refused == {"worker-1"}
     assert outcome.coordination.status is RunStatus.CONVERGED
@@ -256,15 +256,15 @@ def test_a_silent_site_is_excluded_and_the_others_go_on() -> None:
 
 
 def test_sites_that_fall_silent_together_are_all_excluded_at_once() -> None:
-    """The exclusion of one drops the ballots on the others."""
+    """Excluding one site discards the votes on the others."""
     names = [f"site:{SIX.day().sites[index].name}" for index in (1, 2, 3)]
     _, _, outcome, _ = watched_run(SIX, SHORT, cast=liars("silent", *names, since=2))
     assert sorted(outcome.excluded) == [1, 2, 3]
-    assert outcome.coordination.record.operator.session.taken == 4  # one step is void
+    assert outcome.coordination.record.operator.session.taken == 4  # One step is discarded.
 
 
 def test_a_falsified_linear_cost_is_never_solved_and_its_site_excluded() -> None:
-    """Bids are registered: what an owner sends later has to follow from them and the offer."""
+    """A site's later problems have to follow from its registered bid and the prices."""
     day, limits, outcome, iterations = six_bus("falsifying", LIAR)
     assert outcome.excluded == (3,)
     assert {len(entry.answers) for entry in iterations} == {len(day.flexible) - 1}
@@ -309,7 +309,7 @@ def test_a_step_that_validators_refuse_ends_the_day(monkeypatch: pytest.MonkeyPa
 
 
 def test_validators_recompute_prices_at_the_distance_kept_from_limits() -> None:
-    """At the limits themselves prices are others, and an honest last step would be refused."""
+    """Without the margin the prices differ, and an honest last step would be rejected."""
     operator = six_bus()[2].coordination.record.operator
     public, report, loop = operator.public, operator.session.report, operator.session.loop
     price = loop.result.price_p, loop.result.price_q
@@ -355,7 +355,7 @@ def test_traffic_grows_with_each_iteration_and_says_what_is_sent() -> None:
 
 
 class Court:
-    """One honest task with its solution, and everything that a dishonest worker could hand in."""
+    """An honest task with its solution, and the submissions of a dishonest worker."""
 
     def __init__(self) -> None:
         _, _, _, self.kept = six_bus()
@@ -435,7 +435,7 @@ KINDS = ("infeasible", "suboptimal", "stale", "unsigned", "of another worker", "
 
 
 def test_ten_thousand_wrong_solutions_are_refused(court: Court) -> None:
-    """One that passed would be recorded, and a site would follow it."""
+    """A wrong solution that passed would be recorded, and a site would follow it."""
     draw = np.random.default_rng(20231106)
     reasons: dict[str, set[str]] = {kind: set() for kind in KINDS}
     for number in range(10_000):
@@ -484,7 +484,7 @@ def test_a_problem_is_read_once_and_other_octets_do_not_pass_under_its_digest(co
 
 
 def test_a_problem_other_than_the_assigned_one_is_refused(court: Court) -> None:
-    """Data are bound by digest: a validator must not judge against what somebody slipped in."""
+    """Data is bound by its digest, so a validator cannot be given a substituted problem."""
     problem = court.problems[0]
     easier = with_linear(problem, problem.linear * 0.5)
     solution = DenseSolver(easier).solve(easier.linear)

@@ -1,4 +1,4 @@
-"""A planned day on its ledger: drawn workers, counted votes, payments, and an export to check."""
+"""A planned day on its ledger: worker assignment, votes, payments and a verifiable export."""
 
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
@@ -177,7 +177,7 @@ def test_every_iterate_of_neighbours_is_on_record() -> None:
 
 
 def test_an_iterate_that_misses_its_bid_is_refused() -> None:
-    """The manipulation that plain neighbours believe."""
+    """Without a ledger, neighbours do not detect this manipulation."""
     day, limits = SIX.day(), Limits.of(SIX.network)
     chain = plain_chain(day, Council(), SeededRandomness(1))
     with ThreadPoolExecutor(1) as pool:

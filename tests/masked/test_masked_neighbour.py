@@ -1,4 +1,4 @@
-"""Masked days without a coordinator: neighbours agree, and third parties solve for them."""
+"""Masked days with coordination between neighbours, whose problems third parties solve."""
 
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
@@ -79,7 +79,7 @@ def test_a_day_swept_masked_ends_at_the_optimum(swept) -> None:
 
 
 def test_swept_iterates_are_those_of_plain_subproblems(swept) -> None:
-    """The same oracle as of exchange."""
+    """The test oracle is the same as for exchange ADMM."""
     day, limits, _, seen, _ = swept
     near = [entry for entry in seen if entry.kind == "near"]
     assert len(near) > 10
@@ -93,7 +93,7 @@ def exact(program: QuadraticProgram, _backend: str, _settings: SolveSettings) ->
 
 
 def test_the_whole_run_is_that_of_neighbours_who_solve_for_themselves(monkeypatch) -> None:
-    """Given the same cheapest answers, of which there are many, iterates are equal to the end."""
+    """Best responses are not unique. Given the same ones, all iterates are equal."""
     monkeypatch.setattr(site_step, "RepeatedSolver", exact)
     settings = NeighbourSettings(iteration_count_max=15)
     day, limits, outcome, seen, _ = planned(SIX, settings)
@@ -128,8 +128,8 @@ def test_the_whole_run_is_that_of_neighbours_who_solve_for_themselves(monkeypatc
 def test_the_published_form_has_the_iterates_of_unmasked_neighbours(
     options: MaskOptions, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Copies, averages, residuals: were one off, so would be all after it."""
-    monkeypatch.setattr(_site, "BACKEND", "clarabel")  # the exacter oracle
+    """An error in copies, averages or residuals would propagate to all later iterations."""
+    monkeypatch.setattr(_site, "BACKEND", "clarabel")  # a more accurate reference
     day, limits, outcome, _, _ = published(options)
     plain = plan_neighbour(day, limits, SHORT)
     ours = [(entry.primal, entry.cost) for entry in outcome.coordination.history]
@@ -184,7 +184,7 @@ def test_a_worker_that_cheats_is_barred_in_the_published_form_too() -> None:
 
 
 def test_a_silent_site_is_excluded_and_the_others_begin_anew() -> None:
-    """Plain neighbours are stalled for good by one who is silent."""
+    """Without a ledger, one silent site stalls the neighbours permanently."""
     cast = liars("silent", LIAR, since=3)
     day, limits, outcome, _, _ = planned(SIX, NeighbourSettings(), cast=cast)
     plan = outcome.coordination

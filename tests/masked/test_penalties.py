@@ -1,4 +1,4 @@
-"""Other penalties follow from the two registered problems, and from nothing else."""
+"""Problems with scaled penalties follow only from the two registered problems."""
 
 import pytest
 from msgspec.structs import replace

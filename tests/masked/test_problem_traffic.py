@@ -1,4 +1,4 @@
-"""Masked problems have megabytes each: who is busy must not be buried under copies of them."""
+"""Masked problems have megabytes each, so a busy process must not be sent duplicates."""
 
 import msgspec
 

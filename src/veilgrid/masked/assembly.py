@@ -1,6 +1,10 @@
 """Assemble a masked day: the arguments of each role, and the factories of its processes.
 
 [masked 9.1, 9.2] describes the roles and the order of operations, and [masked 9.5] restarts.
+
+The *operator* coordinates the day by ADMM. Each site's *edge device* masks its optimisation
+problem, *workers* solve the masked problems, and *validators* verify the solutions and run the
+ledger.
 """
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
@@ -161,14 +165,14 @@ def group_arguments(
     day: Day, limits: Limits, agreement: LedgerAgreement, group: str
 ) -> GroupArguments:
     """Build the arguments of one site process."""
-    register, alone = PublicDay.of(day, limits).register, costs_alone(day)
+    register, costs = PublicDay.of(day, limits).register, costs_alone(day)
     site_indices = [
         index for index, bus in enumerate(agreement.buses) if agreement.groups[bus] == group
     ]
     return GroupArguments(
         agreement,
         {agreement.buses[index]: pack_site(day.sites[index]) for index in site_indices},
-        {agreement.buses[index]: float(alone[index]) for index in site_indices},
+        {agreement.buses[index]: float(costs[index]) for index in site_indices},
         penalties_of(register, agreement, site_indices),
     )
 
@@ -191,7 +195,7 @@ def penalties_of(
 
 
 def with_keys(agreement: LedgerAgreement, verify_keys: Mapping[NodeId, bytes]) -> LedgerAgreement:
-    """Add the keys that a deployment has generated, unless the agreement has its own."""
+    """Add the keys that a deployment has generated, unless the membership has its own."""
     if agreement.keys:
         return agreement
     keys = {str(node): key for node, key in verify_keys.items()}
@@ -226,9 +230,9 @@ def build_validator(
     verify_keys: Mapping[NodeId, bytes],
 ) -> Validator:
     """Build a validator's state machine."""
-    agreement = with_keys(arguments.agreement, verify_keys)
+    membership = with_keys(arguments.agreement, verify_keys)
     public = unpack_public(arguments.public)
-    return Validator(me, agreement, public, signer, records, tells_all=False)
+    return Validator(me, membership, public, signer, records, tells_all=False)
 
 
 def build_worker(
@@ -259,11 +263,11 @@ def build_operator(
     if demand_p is None or demand_q is None:
         raise ValueError("the public parameters must have one forecast for each bus and interval")
     limits = arguments.voltage_min_pu, arguments.voltage_max_pu
-    fallback = Fallback(
+    forecasts = Fallback(
         demand_p=demand_p, demand_q=demand_q, voltage_min_pu=limits[0], voltage_max_pu=limits[1]
     )
-    agreement = with_keys(arguments.agreement, verify_keys)
-    return Operator(me, agreement, public, fallback, signer, records)
+    membership = with_keys(arguments.agreement, verify_keys)
+    return Operator(me, membership, public, forecasts, signer, records)
 
 
 def build_group(

@@ -3,6 +3,11 @@
 All later iterations follow from the data registered at gate closure. New prices and targets change
 c', a new penalty scale changes H' and c', and G' and h' never change. The holder of the recovery
 rows can therefore recompute c' and check what an edge device submits.
+
+The masked problem is ``min y'H'y/2 + c'.y`` subject to ``G'y <= h'``, and the *bid* is the site's
+own problem. The *recovery rows* are the part of the mask that turns a masked solution ``y`` into
+the site's net demand. The *proximal* subproblem has the ADMM penalty term, and the *best response*
+to the prices has none.
 """
 
 from dataclasses import dataclass, field, replace
@@ -33,7 +38,7 @@ LINEAR_TOLERANCE = 1e-9
 
 
 class SitePrices(NamedTuple):
-    """Prices and targets of one site, (interval,), and the power that scales its penalties."""
+    """The prices and targets of one site, (interval,), and the exponent of its penalty scale."""
 
     price_p: Floats
     price_q: Floats
@@ -43,7 +48,7 @@ class SitePrices(NamedTuple):
 
     @classmethod
     def of(cls, offer: ExchangeState, place: int) -> "SitePrices":
-        """Extract one member's prices and targets; the penalty scale is constant over the day."""
+        """Extract one site's prices and targets; the penalty scale is constant over the day."""
         return cls(
             offer.price_p[place],
             offer.price_q[place],
@@ -150,16 +155,16 @@ class RegisteredBid(NamedTuple):
     inverse_penalty: Floats
 
     def linear(self, kind: str, offer: SitePrices) -> Floats:
-        """Return the c' that follows from the registered one and an offer."""
-        flows = len(self.inverse_penalty)
-        price = np.concatenate([offer.price_p, offer.price_q][:flows])
+        """Return the c' that follows from the registered one and these prices and targets."""
+        flow_count = len(self.inverse_penalty)
+        price = np.concatenate([offer.price_p, offer.price_q][:flow_count])
         if kind != NEAR:
             return np.asarray(self.cheapest + self.rows.matrix.T @ price)
-        target = np.concatenate([offer.target_p, offer.target_q][:flows])
-        # The registered c' holds the penalty on x0 at scale one.
+        target = np.concatenate([offer.target_p, offer.target_q][:flow_count])
+        # The registered c' includes the penalty on the mask's offset at scale one.
         target = offer.scale * target - (offer.scale - 1.0) * self.rows.offset
-        move = price - target / np.repeat(self.inverse_penalty, len(offer.price_p))
-        return np.asarray(self.near + self.rows.matrix.T @ move)
+        gradient = price - target / np.repeat(self.inverse_penalty, len(offer.price_p))
+        return np.asarray(self.near + self.rows.matrix.T @ gradient)
 
     def demands(self, y: Floats) -> tuple[Floats, Floats | None]:
         """Recover active and, where it matters, reactive net demand, (interval,)."""

@@ -2,6 +2,9 @@
 
 The machines are the same as in a deployment, but messages are delivered immediately and the clock
 advances only when all machines are waiting.
+
+A *step* is one round on the ledger, in which workers solve one masked subproblem for each flexible
+site and validators approve the operator's report.
 """
 
 from collections.abc import Iterator, Mapping
@@ -35,7 +38,7 @@ _PATIENCE: Final = Patience(batch_ns=1)
 """Timeouts in virtual time. Any positive delay puts simultaneous requests into one batch."""
 
 _EVENTS_A_SITE_MAX: Final = 20_000
-"""The event limit per step, and a tenth of that elsewhere. A silent site takes a few thousand."""
+"""The limit on events per site in one step. A silent site causes a few thousand."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -45,14 +48,13 @@ class MaskedSettings:
     Attributes
     ----------
     exchange
-        The coordination settings. :class:`NeighbourSettings` selects the tree sweeps, in which
-        states are summed up the tree, prices are passed down, and each parent holds its children's
-        recovery rows [masked 3.1].
+        The coordination settings. :class:`NeighbourSettings` selects the stopping rule of the
+        scheme ``neighbour`` and adds its estimated traffic [masked 3.1].
     options
         The masking options.
     worker_count : >= 1
     fault_max : >= 0
-        f of ``3f + 1`` validators.
+        The number f of Byzantine faults that the ``3f + 1`` validators tolerate.
     """
 
     exchange: ExchangeSettings = field(default_factory=ExchangeSettings)
@@ -66,7 +68,7 @@ SETTINGS: Final = MaskedSettings()
 
 
 class MaskedDay:
-    """Operator, validators, workers and the edge devices of all sites, and their ledger.
+    """The operator, validators, workers and site controllers of a day, and their ledger.
 
     Parameters
     ----------
@@ -95,35 +97,46 @@ class MaskedDay:
         cast: MaskedCast,
         pool: Executor,
     ) -> None:
-        bare = agreement_of(
+        without_keys = agreement_of(
             day,
             validator_count=3 * settings.fault_max + 1,
             worker_count=settings.worker_count,
             group_count=1,
             patience=_PATIENCE,
         )
-        names = (*bare.validators, *bare.followers)
+        names = (*without_keys.validators, *without_keys.followers)
         signers = {name: Signer(Secret(randomness.octets(32))) for name in names}
         keys = {name: signer.verify_key for name, signer in signers.items()}
-        self.agreement = agreement = msgspec.structs.replace(bare, keys=keys)
+        self.agreement = membership = msgspec.structs.replace(without_keys, keys=keys)
         public = PublicDay.of(day, limits, settings.exchange)
         demand_p, demand_q = day.demands(day.uncontrolled)
-        fallback = Fallback(demand_p=demand_p, demand_q=demand_q)
-        me, first, group = agreement.operator, agreement.validators[0], agreement.followers[-1]
+        forecasts = Fallback(demand_p=demand_p, demand_q=demand_q)
+        operator_name, first_validator = membership.operator, membership.validators[0]
+        site_process = membership.followers[-1]
         self.operator = cast.operator(
-            me, agreement, public, fallback, signers[me], start=start, awaits_payments=True
+            operator_name,
+            membership,
+            public,
+            forecasts,
+            signers[operator_name],
+            start=start,
+            awaits_payments=True,
         )
         validators = {
-            name: cast.validator(name, agreement, public, signers[name], tells_all=name == first)
-            for name in agreement.validators
+            name: cast.validator(
+                name, membership, public, signers[name], tells_all=name == first_validator
+            )
+            for name in membership.validators
         }
-        workers = {name: cast.worker(name, agreement, signers[name]) for name in agreement.workers}
-        sites = dict(zip(agreement.buses, day.sites, strict=True))
-        penalties = penalties_of(public.register, agreement, day.flexible)
+        workers = {
+            name: cast.worker(name, membership, signers[name]) for name in membership.workers
+        }
+        sites = dict(zip(membership.buses, day.sites, strict=True))
+        penalties = penalties_of(public.register, membership, day.flexible)
         self._sites: EdgeDevices | None = cast.sites(
-            group,
-            agreement,
-            signers[group],
+            site_process,
+            membership,
+            signers[site_process],
             sites,
             {},
             penalties,
@@ -131,20 +144,20 @@ class MaskedDay:
             options=settings.options,
         )
         machines: dict[str, Machine] = {
-            me: self.operator,
+            operator_name: self.operator,
             **validators,
             **workers,
-            group: self._sites,
+            site_process: self._sites,
         }
         self._memory = InMemory(
             {NodeId(name): machine for name, machine in machines.items()}, pool=pool
         )
-        self.validator, self._archive = validators[first], Archive(agreement.genesis)
+        self.validator, self._archive = validators[first_validator], Archive(membership.genesis)
         self._events_max = _EVENTS_A_SITE_MAX * (10 + len(sites))
 
     @property
     def sites(self) -> EdgeDevices:
-        """The edge devices, until :meth:`end_steps`."""
+        """The edge devices, until :meth:`release_sites_and_workers`."""
         invariant(self._sites is not None, "the sites exist until the steps have ended")
         return self._sites  # type: ignore[return-value]
 
@@ -176,11 +189,11 @@ class MaskedDay:
                 raise RunAborted(reason, self.agreement.operator)
             if is_stuck():
                 raise RunAborted("no worker is left that delivers acceptable solutions")
-            is_over = any(isinstance(outcome, DayResult) for outcome in outcomes)
+            has_result = any(isinstance(outcome, DayResult) for outcome in outcomes)
             outcomes.clear()
             if self.operator.session is not None:
                 yield self.operator.session
-            if is_over:
+            if has_result:
                 return
 
     def _open(self) -> None:
@@ -192,15 +205,16 @@ class MaskedDay:
             raise RunAborted(f"the ledger rejected an operation of the operator: {result.reason}")
 
     def end_steps(self) -> None:
-        """Release the sites and workers, with their masks and factors; the ledger stays open."""
-        staying = (self.agreement.operator, *self.agreement.validators)
-        self._memory.keep_only([NodeId(name) for name in staying])
+        """Release the sites and workers, with their masks and factorisations."""
+        remaining = (self.agreement.operator, *self.agreement.validators)
+        self._memory.keep_only([NodeId(name) for name in remaining])
         self._sites = None
 
     def settle(self, payments: Mapping[str, int]) -> None:
-        """Record all payments, in micro-units by site. The operator takes the balance.
+        """Record each site's payment in millionths of a currency unit.
 
-        A day whose plan validators have not approved is not settled on the ledger.
+        The operator takes the balance. A day whose plan validators have not approved is not settled
+        on the ledger.
         """
         view, operator = self.operator.ledger.view, self.agreement.operator
         if view.last is None:

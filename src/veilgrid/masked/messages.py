@@ -3,6 +3,12 @@
 The ledger orders only digests, and these messages carry the data. Receivers authenticate it by
 digest or signature. The operator's data is trusted only as far as validators and sites can check
 it.
+
+A site's masked problem is ``min y'H'y/2 + c'.y`` subject to ``G'y <= h'``. It is either the
+*proximal* ADMM subproblem or the *best response* to prices, which has no penalty term. In each
+*step* on the ledger, every flexible site has one such problem, its *task*, which a worker solves.
+The *recovery rows* turn a masked solution ``y`` into the site's net demand. A *micro-unit* is a
+millionth of a currency unit.
 """
 
 from typing import Final
@@ -49,8 +55,8 @@ class BidDigests(msgspec.Struct, frozen=True, tag="Book"):
         """Return the task of this bid for a c' and an exponent of the penalty scale."""
         if kind != NEAR:
             return Tasked(step, kind, self.site, self.cheapest, linear)
-        other = self.cheapest if power else b""
-        return Tasked(step, kind, self.site, self.near, linear, power, other)
+        best_response = self.cheapest if power else b""
+        return Tasked(step, kind, self.site, self.near, linear, power, best_response)
 
 
 class Declared(msgspec.Struct, frozen=True, tag=True):
@@ -93,7 +99,7 @@ class FetchBook(msgspec.Struct, frozen=True, tag=True):
 class Offered(msgspec.Struct, frozen=True, tag=True):
     """Prices and targets for one site, (interval,) doubles, and the resulting c'.
 
-    Its penalties are multiplied by ``BALANCE_FACTOR ** power``.
+    Its penalties are multiplied by ``BALANCE_FACTOR ** penalty_exponent``.
     """
 
     step: int
@@ -110,7 +116,8 @@ class Offered(msgspec.Struct, frozen=True, tag=True):
 class Tasked(msgspec.Struct, frozen=True, tag=True):
     """The c' of one task, for workers and validators; ``base`` is the digest of H', G', h'.
 
-    Where ``power`` is not zero, H' follows from that of ``base`` and that of ``cheapest``.
+    If the penalty exponent is not zero, H' is a combination of the H' of ``base`` and that of the
+    best-response problem.
     """
 
     step: int
@@ -151,7 +158,7 @@ class ProblemData(msgspec.Struct, frozen=True, tag=True):
 
 
 class Solved(msgspec.Struct, frozen=True, tag=True):
-    """A worker's signed claim, together with the solution."""
+    """A worker's solution, together with its signed commitment to it."""
 
     site: str
     step: int
@@ -162,13 +169,13 @@ class Solved(msgspec.Struct, frozen=True, tag=True):
     @classmethod
     def of(cls, site: str, step: int, submission: WorkerSolution) -> "Solved":
         """Convert a submission to its wire form."""
-        claim, solution = submission
+        commitment, solution = submission
         parts = (part.astype("<i8").tobytes() for part in (solution.y, solution.multipliers))
-        return cls(site, step, claim, *parts)
+        return cls(site, step, commitment, *parts)
 
     @property
     def digest(self) -> bytes:
-        """The digest of the actual solution, regardless of the claim."""
+        """The digest of the actual solution, regardless of the commitment."""
         return solution_digest(self.variables + self.multipliers)
 
 
@@ -184,12 +191,12 @@ class StepReport(msgspec.Struct, frozen=True, tag="Report"):
 
     Attributes
     ----------
-    demand_p, demand_q, target_p, target_q : (member, interval) doubles
+    demand_p, demand_q, target_p, target_q : (flexible site, interval) doubles
     price_p, price_q, total_p, total_q : (bus, interval) doubles
         The prices and net demands of all buses, in the last step only.
     inner : per-unit
-        The margin to the limits with which the last network step gives these prices. Validators use
-        it to repeat that step. It is not part of the approved digest.
+        The constraint tightening margin with which the last network step gives these prices.
+        Validators use it to repeat that step. It is not part of the approved digest.
     """
 
     step: int
@@ -254,7 +261,7 @@ MESSAGES = DAY_MESSAGES | BESIDE
 """The message types of a masked day."""
 
 
-# -- what an owner tells its own machine; it crosses no wire --------------------------------------
+# -- local commands, which the host process passes to its own state machine -----------------------
 
 
 class AgreedPayments(msgspec.Struct, frozen=True, tag=True):
@@ -286,8 +293,8 @@ class DeclarationReceived(msgspec.Struct, frozen=True, tag="Known"):
 class Begun(msgspec.Struct, frozen=True, tag=True):
     """Journal record that the operator began coordinating without these sites.
 
-    Journals of earlier versions lack ``asks_tariff``. Such days resume as they began, from the
-    forecasts and with fixed penalties.
+    Journals of earlier versions lack ``starts_from_tariff``. Such days resume as they began, from
+    the forecasts and with fixed penalties.
     """
 
     excluded: tuple[str, ...]
@@ -347,7 +354,8 @@ class DayResult(msgspec.Struct, frozen=True, tag=True):
     Attributes
     ----------
     status
-        ``converged``, ``iteration_limit`` or ``refused``.
+        ``converged``, ``iteration_limit``, ``refused`` (validators rejected a proposal) or
+        ``nobody`` (every flexible site was excluded).
     cost
         The total cost, or None if a site did not report its device cost.
     steps, iterations

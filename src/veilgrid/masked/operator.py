@@ -1,4 +1,11 @@
-"""The operator of a masked day, who opens, coordinates and settles it [masked 9.4]."""
+"""The operator of a masked day, who opens, coordinates and settles it [masked 9.4].
+
+In each *step* on the ledger, the operator sends ADMM prices and targets to the flexible sites. They
+determine the linear cost c' of each site's masked problem, its *task*, which a worker solves. A
+site's *declaration* holds its forecast and its *recovery rows*, with which the operator turns a
+masked solution into the site's net demand. Handlers do no I/O and return effects
+(:mod:`veilgrid.machine`).
+"""
 
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
@@ -96,14 +103,14 @@ class Fallback:
 
 
 class Operator:
-    """Open a day, coordinate its sites, settle it.
+    """The state machine that opens a day, coordinates its sites and settles their payments.
 
     Parameters
     ----------
     public
         The network, the tariff and the ADMM penalties.
     fallback
-        The register's forecasts.
+        The registered forecasts.
     start
         A warm start from an earlier plan. It must be the same after a restart.
     awaits_payments
@@ -140,8 +147,8 @@ class Operator:
 
     def _recover(self, record: Any) -> None:
         match record:
-            case DeclarationReceived(declared):
-                self._known[declared.book.site] = declared
+            case DeclarationReceived(declaration):
+                self._known[declaration.book.site] = declaration
             case Begun():
                 self._begin(record)
             case AnswersReceived() if self.session is not None:
@@ -163,10 +170,10 @@ class Operator:
                 return [*self.ledger.again(), *self._fetch()]
             case TimerFired("bids" | "costs" as name):
                 self._is_late = self._is_late or name == "costs" or self.session is None
-            case Received(sender, Declared() as declared):
-                return self._on_declared(sender, declared)
-            case Received(sender, Solved() as solved) if solved.digest == solved.claim.solution:
-                self._solved[solved.step, solved.site, solved.claim.solution] = solved
+            case Received(sender, Declared() as declaration):
+                return self._on_declared(sender, declaration)
+            case Received(sender, Solved() as message) if message.digest == message.claim.solution:
+                self._solved[message.step, message.site, message.claim.solution] = message
             case Received(_, ProblemData() as data) if self.session is not None:
                 self.cache.keep(data, frozenset(self._missing_problems()))
             case Received(sender, FetchTask(step, site)):
@@ -215,23 +222,35 @@ class Operator:
 
     def _bid(self, declared: Declared) -> RegisteredBid | None:
         """Parse a declaration, or return None if it is malformed or does not match its digests."""
-        register, book = self.public.register, declared.book
-        bus = self.agreement.buses.index(bus_of(book.site))
+        register, digests = self.public.register, declared.book
+        bus = self.agreement.buses.index(bus_of(digests.site))
         inverse = np.array([register.inverse_penalty_p[bus], register.inverse_penalty_q[bus]])
         inverse = inverse[inverse > 0.0]
-        near, cheapest = (
+        proximal_linear, best_response_linear = (
             decode_checked_doubles(declared.near, -1),
             decode_checked_doubles(declared.cheapest, -1),
         )
         offset = decode_checked_doubles(declared.offset, len(inverse) * register.interval_count)
-        if near is None or cheapest is None or offset is None or len(near) != len(cheapest):
+        if (
+            proximal_linear is None
+            or best_response_linear is None
+            or offset is None
+            or len(proximal_linear) != len(best_response_linear)
+        ):
             return None
-        matrix = decode_checked_doubles(declared.rows, len(offset), len(near))
+        matrix = decode_checked_doubles(declared.rows, len(offset), len(proximal_linear))
         if matrix is None:
             return None
         rows = RecoveryRows(matrix=matrix, offset=offset)
-        is_booked = rows.digest == book.rows and linear_digest(book.near, near) == book.linear
-        return RegisteredBid(book, near, cheapest, rows, inverse) if is_booked else None
+        matches_digests = (
+            rows.digest == digests.rows
+            and linear_digest(digests.near, proximal_linear) == digests.linear
+        )
+        return (
+            RegisteredBid(digests, proximal_linear, best_response_linear, rows, inverse)
+            if matches_digests
+            else None
+        )
 
     def _fetch(self) -> list[Effect]:
         """Request missing data and resend messages that may have been lost."""
@@ -243,28 +262,28 @@ class Operator:
             return effects
         step = view.iteration
         effects += self._fetch_problems()
-        for site, (offered, tasked) in self._sent.items():
+        for site, (price_message, task_message) in self._sent.items():
             task = view.tasks.get(site)
-            if offered.step == step and task is None:
-                effects.append(Send(self.agreement.home(site), offered))
-            if offered.step == step and (task is None or not task.accepted):
-                readers = [*self.agreement.validators, *self.agreement.workers]
-                effects += send_all(readers, tasked)
+            if price_message.step == step and task is None:
+                effects.append(Send(self.agreement.home(site), price_message))
+            if price_message.step == step and (task is None or not task.accepted):
+                recipients = [*self.agreement.validators, *self.agreement.workers]
+                effects += send_all(recipients, task_message)
         for site, task in view.tasks.items():
             if task.accepted and (step, site, task.solution) not in self._solved:
-                ask = FetchSolved(step, site)
-                effects += send_all([*self.agreement.validators, task.accepted], ask)
+                request = FetchSolved(step, site)
+                effects += send_all([*self.agreement.validators, task.accepted], request)
         report = self.session.report
         if report is not None and report.step == step:
             effects += send_all(self.agreement.validators, report)
         if view.settlement is not None:
             for bus in self.agreement.buses:
                 if client_of(bus) not in self._costs:
-                    home = self.agreement.home(client_of(bus))
-                    effects.append(Send(home, FetchCosts(client_of(bus))))
+                    process = self.agreement.home(client_of(bus))
+                    effects.append(Send(process, FetchCosts(client_of(bus))))
         return effects
 
-    # -- what it does ----------------------------------------------------------------------------
+    # -- actions ---------------------------------------------------------------------------------
 
     def _once(self, *key: Any) -> bool:
         if key in self._done:
@@ -273,18 +292,19 @@ class Operator:
         return True
 
     def _act(self) -> list[Effect]:
+        """Perform the actions that the current state of the ledger calls for."""
         view, day = self.ledger.view, self.agreement.day
         if not view.is_open:
             names = tuple(client_of(bus) for bus in self.agreement.buses)
-            rigid = tuple(sorted(set(names) - set(self.agreement.members)))
+            inflexible = tuple(sorted(set(names) - set(self.agreement.members)))
             if self._once("open"):
-                return self.ledger.clients.submit(self.me, OpenDay(day, names, 1, rigid))
+                return self.ledger.clients.submit(self.me, OpenDay(day, names, 1, inflexible))
             return []
         if view.is_bidding:
-            everybody = {client_of(bus) for bus in self.agreement.buses}
-            is_asked = self.agreement.is_attested
-            workers = set(self.agreement.workers) if is_asked else set()
-            is_complete = everybody <= {*view.bids, *view.excluded} and workers <= {
+            all_sites = {client_of(bus) for bus in self.agreement.buses}
+            is_attested = self.agreement.is_attested
+            workers = set(self.agreement.workers) if is_attested else set()
+            is_complete = all_sites <= {*view.bids, *view.excluded} and workers <= {
                 *view.admitted,
                 *view.refused,
             }
@@ -300,9 +320,9 @@ class Operator:
             if missing and not self._is_late:
                 return []
             excluded = tuple(sorted({*view.excluded, *missing, *self._mismatched_sites(view.bids)}))
-            begun = Begun(excluded, asks_tariff=True)
-            effects.append(Persist(begun))
-            self._begin(begun)
+            started = Begun(excluded, asks_tariff=True)
+            effects.append(Persist(started))
+            self._begin(started)
             effects += self._fetch_problems()
         if view.settlement is not None:
             return [*effects, *self._close()]
@@ -317,16 +337,19 @@ class Operator:
     def _begin(self, begun: Begun) -> None:
         bids, excluded = {}, set(begun.excluded)
         demand_p, demand_q = self.fallback.demand_p.copy(), self.fallback.demand_q.copy()
-        for site, declared in self._known.items():
+        for site, declaration in self._known.items():
             if site in excluded:
                 continue
-            if site in self.agreement.members and (bid := self._bid(declared)):
+            if site in self.agreement.members and (bid := self._bid(declaration)):
                 bids[site] = bid
             index = self.agreement.buses.index(bus_of(site))
             count = self.public.register.interval_count
-            for demands, data in ((demand_p, declared.demand_p), (demand_q, declared.demand_q)):
+            for demands, data in (
+                (demand_p, declaration.demand_p),
+                (demand_q, declaration.demand_q),
+            ):
                 values = decode_checked_doubles(data, count)
-                invariant(values is not None, "declarations were read before")
+                invariant(values is not None, "declarations were validated on arrival")
                 demands[index] = values
         self.session = Session(self.public, self.agreement, bids, demand_p, demand_q, excluded)
         self.session.begin(asks_tariff=begun.asks_tariff, last=self._start)
@@ -347,10 +370,10 @@ class Operator:
             return [*effects, *self._give_up(session.status)]
         if self._sent_step != step:
             effects += self._send_step(step)
-        members = [m for m in session.members if m not in view.excluded]
-        if self.agreement.members and not members:
-            return [*effects, *self._give_up("nobody")]
-        if all(self._answer(step, site) is not None for site in members):
+        active_sites = [m for m in session.members if m not in view.excluded]
+        if self.agreement.members and not active_sites:
+            return [*effects, *self._give_up("nobody")]  # Every flexible site is excluded.
+        if all(self._answer(step, site) is not None for site in active_sites):
             effects += self._take_step(step)
         return effects
 
@@ -359,30 +382,32 @@ class Operator:
         return self.session  # type: ignore[return-value]
 
     def _send_step(self, step: int) -> list[Effect]:
-        """Send prices to all members, and the resulting c' to workers and validators."""
+        """Send prices to all flexible sites, and the resulting c' to workers and validators."""
         session, effects = self._require_session(), list[Effect]()
         self._sent_step, self._sent = step, {}
         self._solved = {k: s for k, s in self._solved.items() if k[0] >= step}
         for site in session.members:
-            offered, tasked = self._sent[site] = session.asked(step, site, self._prices(site))
-            effects.append(Send(self.agreement.home(site), offered))
-            effects += send_all([*self.agreement.validators, *self.agreement.workers], tasked)
+            price_message, task_message = self._sent[site] = session.asked(
+                step, site, self._prices(site)
+            )
+            effects.append(Send(self.agreement.home(site), price_message))
+            effects += send_all([*self.agreement.validators, *self.agreement.workers], task_message)
         absent = [s for s in self.agreement.members if s in session.excluded]
         for site in absent:  # Only the operator has excluded it; validators will too.
             if site not in self.ledger.view.excluded:
-                tasked = Tasked(step, NEAR, site, b"", b"")
-                effects += send_all(self.agreement.validators, tasked)
+                task_message = Tasked(step, NEAR, site, b"", b"")
+                effects += send_all(self.agreement.validators, task_message)
         return effects
 
     def _prices(self, site: str) -> SitePrices:
-        """Return the prices for a member. A colluding operator overrides this."""
+        """Return the prices for a site. A colluding operator overrides this."""
         return self._require_session().prices(site)
 
     def _resend_task(self, to: NodeId, step: int, site: str) -> list[Effect]:
         """Resend the c' of a task, even for a last step that was applied before a restart."""
         if site in self._sent:
-            tasked = self._sent[site][1]
-            return [Send(to, tasked)] if tasked.step == step else []
+            task_message = self._sent[site][1]
+            return [Send(to, task_message)] if task_message.step == step else []
         session = self.session
         if session is None or step != session.taken or session.status != "converged":
             return []
@@ -395,11 +420,11 @@ class Operator:
         task = self.ledger.view.tasks.get(site)
         if task is None or not task.accepted:
             return None
-        solved = self._solved.get((step, site, task.solution))
+        message = self._solved.get((step, site, task.solution))
         bid = self._require_session().bids[site]
-        if solved is None or len(solved.variables) != 8 * len(bid.near):
+        if message is None or len(message.variables) != 8 * len(bid.near):
             return None
-        return np.asarray(np.frombuffer(solved.variables, dtype="<i8") * QUANTUM)
+        return np.asarray(np.frombuffer(message.variables, dtype="<i8") * QUANTUM)
 
     def _take_step(self, step: int) -> list[Effect]:
         session, view = self._require_session(), self.ledger.view
@@ -410,22 +435,24 @@ class Operator:
             return self._fetch_problems() if self._once("problems", step) else []
         else:
             values = {site: self._answer(step, site) for site in session.members}
-            known = {site: y for site, y in values.items() if y is not None}
+            solutions = {site: y for site, y in values.items() if y is not None}
             if session.kind != CHEAPEST:
-                data = {site: octets_of(known[site]) for site in session.members}
-                record = AnswersReceived(step, session.kind, data, own_cost=self._own_cost(known))
+                data = {site: octets_of(solutions[site]) for site in session.members}
+                record = AnswersReceived(
+                    step, session.kind, data, own_cost=self._own_cost(solutions)
+                )
             else:
-                record = self._cheapest_answers(step, known)
+                record = self._cheapest_answers(step, solutions)
         session.absorb(record)
         return [Persist(record), *self._propose()]
 
     def _own_cost(self, values: dict[str, Floats]) -> float:
         """Compute the total device cost of all sites from masked costs [masked 3.3]."""
         session, total = self._require_session(), 0.0
-        for site, declared in sorted(self._known.items()):
-            if declared.costs is None:
+        for site, declaration in sorted(self._known.items()):
+            if declaration.costs is None:
                 return 0.0
-            uncontrolled, at_zero = declared.costs
+            uncontrolled, at_zero = declaration.costs
             if site in values:
                 bid = session.bids[site]
                 problem = replace(self.cache.problems[bid.book.cheapest], linear=bid.cheapest)
@@ -468,22 +495,22 @@ class Operator:
             session.absorb(record)
             effects.append(Persist(record))
             report = session.report
-            invariant(report is not None, "a void step has its report")
+            invariant(report is not None, "a discarded step has a report")
         if not self._once("propose", step, len(view.excluded)):
             return effects
-        is_answered = report.kind in (TARIFF, NEAR)  # type: ignore[union-attr]
+        has_residuals = report.kind in (TARIFF, NEAR)  # type: ignore[union-attr]
         proposal = ProposeIteration(
             self.agreement.day,
             step,
             report.digest,  # type: ignore[union-attr]
-            residual_of(session.primal if is_answered else 0.0),
-            residual_of(session.dual if is_answered else 0.0),
+            residual_of(session.primal if has_residuals else 0.0),
+            residual_of(session.dual if has_residuals else 0.0),
             report.is_last,  # type: ignore[union-attr]
         )
         effects += send_all(self.agreement.validators, report)
         return [*effects, *self.ledger.clients.submit(self.me, proposal)]
 
-    # -- the end ---------------------------------------------------------------------------------
+    # -- settlement and result -------------------------------------------------------------------
 
     def _settle(self) -> list[Effect]:
         view, report = self.ledger.view, self._require_session().report
@@ -493,10 +520,10 @@ class Operator:
             return []
         if view.proposal is not None or not self._once("settle", len(view.excluded)):
             return []
-        due = payments_of(self.public, report)
-        invariant(due is not None, "the last report is sound")
+        marginal_payments = payments_of(self.public, report)
+        invariant(marginal_payments is not None, "the last report is well-formed")
         names = (client_of(bus) for bus in self.agreement.buses)
-        payments = self._payments or tuple(zip(names, due or (), strict=True))
+        payments = self._payments or tuple(zip(names, marginal_payments or (), strict=True))
         return self.ledger.clients.submit(self.me, ProposeSettlement(self.agreement.day, payments))
 
     def _close(self) -> list[Effect]:
@@ -505,8 +532,8 @@ class Operator:
             self._is_late = False
             effects.append(SetTimer("costs", self.agreement.patience.bids_ns))
             effects += self.ledger.clients.submit(self.me, CloseDay(self.agreement.day))
-        everybody = {client_of(bus) for bus in self.agreement.buses}
-        if view.is_closed and (everybody <= set(self._costs) or self._is_late):
+        all_sites = {client_of(bus) for bus in self.agreement.buses}
+        if view.is_closed and (all_sites <= set(self._costs) or self._is_late):
             effects += self._give_up("converged")
         return effects
 
@@ -526,17 +553,17 @@ class Operator:
         if status == "converged" and (demand_p is None or demand_q is None):
             status = "refused"
         low = high = 0.0
-        loading, is_sound = None, False
+        loading, is_ac_passed = None, False
         if demand_p is not None and demand_q is not None:
-            low, high, loading, is_sound = self._ac_check(demand_p, demand_q)
+            low, high, loading, is_ac_passed = self._ac_check(demand_p, demand_q)
         names = {client_of(bus) for bus in self.agreement.buses}
-        is_known = names <= set(self._costs) and demand_p is not None
+        has_all_costs = names <= set(self._costs) and demand_p is not None
         cost = None
-        if is_known and demand_p is not None:
+        if has_all_costs and demand_p is not None:
             device_cost = sum(costs.own for costs in self._costs.values())
             cost = device_cost + self.exchange_cost(demand_p)
-        settled = view.settlement
-        payments = settled.payments if settled is not None else ()
+        settlement = view.settlement
+        payments = settlement.payments if settlement is not None else ()
         return [
             Decide(
                 DayResult(
@@ -549,11 +576,11 @@ class Operator:
                     costs=tuple(costs for _, costs in sorted(self._costs.items())),
                     demand_p=b"" if demand_p is None else octets_of(demand_p),
                     demand_q=b"" if demand_q is None else octets_of(demand_q),
-                    is_ac_passed=is_sound,
+                    is_ac_passed=is_ac_passed,
                     vm_min_pu=low,
                     vm_max_pu=high,
                     loading_max=loading,
-                    dropped_workers=tuple(f"{worker} {why}" for worker, why in view.dropped),
+                    dropped_workers=tuple(f"{worker} {reason}" for worker, reason in view.dropped),
                 )
             )
         ]
@@ -575,10 +602,10 @@ class Operator:
         is_rated = bool(np.isfinite(tree.rating_pu).any())
         loading = float(state.loading[:, state.is_converged].max()) if is_rated else None
         bounds = self.fallback.voltage_min_pu, self.fallback.voltage_max_pu
-        is_sound = (
+        is_ac_passed = (
             bool(state.is_converged.all())
             and (bounds[0] is None or low >= bounds[0] - 1e-6)
             and (bounds[1] is None or high <= bounds[1] + 1e-6)
             and (loading is None or loading <= 1.0 + 1e-6)
         )
-        return low, high, loading, is_sound
+        return low, high, loading, is_ac_passed

@@ -1,7 +1,7 @@
 """Scheme ``masked``: a day whose site problems are solved masked, by third parties [masked 3].
 
-The machines of a deployment plan it, in this process. This module adds what only the owner of
-all data can do: collect the set-points, and diagnose an infeasible day.
+The state machines of a deployment plan the day in this process. This module adds two things that
+need the data of all sites: collecting the set-points, and diagnosing an infeasible day.
 """
 
 from collections.abc import Callable
@@ -35,7 +35,7 @@ _Held = TypeVar("_Held")
 BYTES_PER_ENTRY: Final = 200
 """The memory per entry of a site's dense mask, whose size is its variables squared.
 
-Measured as 170 on the street of ``veilgrid new`` over 240 intervals.
+Measured as 170 on the example scenario of ``veilgrid new`` over 240 intervals.
 """
 MEMORY_MAX: Final = 32 * 2**30
 """The memory limit. Days that need more take hours on any machine."""
@@ -47,10 +47,10 @@ class MaskedOutcome(NamedTuple):
     Attributes
     ----------
     refused
-        The workers with a claim that the validators rejected.
+        The workers with a solution that the validators rejected.
     excluded
-        Sites (indices) that were silent or announced a c' that does not follow; they count at
-        their forecast.
+        The indices of the sites that were silent or announced a wrong linear cost. They are counted
+        at their forecast.
     """
 
     coordination: Coordination
@@ -59,7 +59,7 @@ class MaskedOutcome(NamedTuple):
 
 
 class Watched(NamedTuple):
-    """One iteration as it is shown to tests and the audit; arrays (member, interval).
+    """The data of one iteration, for tests and audits. Arrays are (flexible site, interval).
 
     Attributes
     ----------
@@ -118,9 +118,10 @@ def plan_masked(
     settings
         The settings of coordination, masking, workers and validators.
     start
-        ``warm`` of the last day's outcome; anything else starts from the tariff.
+        The ``warm`` attribute of the previous day's outcome. With any other value, the run starts
+        from the tariff.
     progress
-        Called once an iteration; an exception from it ends the run.
+        Called once per iteration; an exception from it ends the run.
     cast
         The factory of each role.
     watch
@@ -138,10 +139,11 @@ def plan_masked(
         return MaskedOutcome(central(day, limits))
     if isinstance(settings.exchange, NeighbourSettings):
         settings = replace(settings, exchange=settings.exchange.at(day))
-    day, last = _with_forecasts_in_bounds(day), start if isinstance(start, ExchangeState) else None
+    day = _with_forecasts_in_bounds(day)
+    previous_day = start if isinstance(start, ExchangeState) else None
     # Workers share the cores already; BLAS threads in their small products would only compete.
     with ThreadPoolExecutor(settings.worker_count) as pool, threadpool_limits(1, user_api="blas"):
-        masked_day = MaskedDay(day, limits, randomness, settings, last, cast, pool)
+        masked_day = MaskedDay(day, limits, randomness, settings, previous_day, cast, pool)
         coordinated = _coordinate(masked_day, day, limits, progress, watch)
         masked_day.end_steps()
     outcome = coordinated.outcome
@@ -154,12 +156,12 @@ def plan_masked(
         byte_count=outcome.byte_count + byte_total,
         record=masked_day,
     )
-    refused = frozenset(worker for worker, _ in masked_day.operator.ledger.view.dropped)
-    return MaskedOutcome(outcome, refused, coordinated.excluded)
+    rejected_workers = frozenset(worker for worker, _ in masked_day.operator.ledger.view.dropped)
+    return MaskedOutcome(outcome, rejected_workers, coordinated.excluded)
 
 
 def _with_forecasts_in_bounds(day: Day) -> Day:
-    """Return the day as edge devices pass it on: choices made since may have narrowed bounds."""
+    """Clip the forecasts to the bounds, which fixed integer decisions may have narrowed."""
     sites = (replace(s, uncontrolled=np.clip(s.uncontrolled, s.lower, s.upper)) for s in day.sites)
     return replace(day, sites=tuple(sites))
 
@@ -172,11 +174,11 @@ def _coordinate(
     watch: Callable[[Watched], None] | None,
 ) -> CoordinationRun:
     """Run steps until the day has ended, has proved infeasible, or is interrupted."""
-    status, violations, shown = None, tuple[tuple[int, int, float], ...](), 0
+    status, violations, reported_count = None, tuple[tuple[int, int, float], ...](), 0
     try:
         for session in masked_day.steps():
-            if len(session.history) > shown:
-                shown += 1
+            if len(session.history) > reported_count:
+                reported_count += 1
                 if watch is not None:
                     watch(_watched(masked_day, session))
                 if progress is not None:
@@ -211,9 +213,9 @@ def _excluded(masked_day: MaskedDay) -> tuple[int, ...]:
 
 def _watched(masked_day: MaskedDay, session: Session) -> Watched:
     """Collect each role's data of the step that was approved last."""
-    step, members, validator = session.taken, session.members, masked_day.validator
-    answers = [_require(validator.accepted(step, site)) for site in members]
-    keys = [_require(masked_day.sites.devices[site].edge).key for site in members]
+    step, flexible_sites, validator = session.taken, session.members, masked_day.validator
+    masked_solutions = [_require(validator.accepted(step, site)) for site in flexible_sites]
+    masks = [_require(masked_day.sites.devices[site].edge).key for site in flexible_sites]
     demand_p, demand_q = (part[session.indices] for part in session.loop.demand)
     return Watched(
         session.iterations,
@@ -221,13 +223,16 @@ def _watched(masked_day: MaskedDay, session: Session) -> Watched:
         session.answered,
         demand_p,
         demand_q,
-        tuple(_require(validator.cache.problem(step, site)) for site in members),
-        tuple(answers),
-        tuple(key.recover(answer.values) for key, answer in zip(keys, answers, strict=True)),
+        tuple(_require(validator.cache.problem(step, site)) for site in flexible_sites),
+        tuple(masked_solutions),
+        tuple(
+            mask.recover(solution.values)
+            for mask, solution in zip(masks, masked_solutions, strict=True)
+        ),
     )
 
 
 def _require(value: _Held | None) -> _Held:
     if value is None:
-        raise InvariantError("violated: where no message is lost, each role has its part of a step")
+        raise InvariantError("violated: without message loss, each role has its data of a step")
     return value

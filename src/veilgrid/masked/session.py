@@ -1,6 +1,9 @@
 """The coordination state of a masked day, derived from the solutions received so far.
 
 After a restart, the operator replays its journal and reaches the same state.
+
+In each *step* on the ledger, workers solve one masked subproblem for every flexible site. The
+prices and targets determine its linear cost c'.
 """
 
 from dataclasses import dataclass, field, replace
@@ -43,8 +46,8 @@ class _CheckedStopRule(StopRule):
 
     def scale(self, demand_p: Floats, own_cost: float) -> float:
         """Return the reference cost of relative gaps, in currency units."""
-        whole, exchange = super().scale(demand_p, own_cost), super().scale(demand_p, 0.0)
-        return min(whole, WHOLE_COST_MAX * exchange)
+        total, exchange = super().scale(demand_p, own_cost), super().scale(demand_p, 0.0)
+        return min(total, WHOLE_COST_MAX * exchange)
 
 
 @dataclass(slots=True)
@@ -54,13 +57,13 @@ class Session:
     Attributes
     ----------
     bids
-        Each member's declaration.
+        The registered data of each flexible site.
     fallback_p, fallback_q : (bus, interval), per-unit
         The net demands of inflexible sites and of sites that do not take part.
     taken
         The last ledger step whose solutions were applied.
     answers
-        Masked solutions that the plan is made of, by member.
+        The masked solutions that form the current plan, by site.
     answered
         The prices and targets that these solutions respond to.
     history, checked
@@ -90,7 +93,7 @@ class Session:
 
     @property
     def indices(self) -> list[int]:
-        """The bus indices of the members."""
+        """The bus indices of the flexible sites that take part."""
         return [self.agreement.buses.index(bus_of(name)) for name in self.members]
 
     @property
@@ -109,15 +112,15 @@ class Session:
         return self.loop.dual
 
     def begin(self, *, asks_tariff: bool, last: ExchangeState | None = None) -> None:
-        """Start with the cheapest answers to the tariff, or as earlier versions did.
+        """Start from the best responses to the tariff or, for old journals, from the forecasts.
 
-        ``last`` is where an earlier plan ended; it is applied after the first solutions.
+        The final iterate of the previous day, if given, is applied after the first solutions.
         """
         register, settings = self.public.register, self.public.settings
-        members = self.indices
+        buses = self.indices
         inverse_penalty_p, inverse_penalty_q = (
-            register.inverse_penalty_p[members],
-            register.inverse_penalty_q[members],
+            register.inverse_penalty_p[buses],
+            register.inverse_penalty_q[buses],
         )
         reactive = np.divide(
             1.0,
@@ -125,13 +128,13 @@ class Session:
             out=np.zeros_like(inverse_penalty_q),
             where=inverse_penalty_q > 0.0,
         )
-        terms = KnownDay(
-            members=tuple(members),
+        view = KnownDay(
+            members=tuple(buses),
             names=self.agreement.buses,
             buy=register.buy,
             sell=register.sell,
         )
-        metric = Metric(active=1.0 / inverse_penalty_p, reactive=reactive)
+        penalties = Metric(active=1.0 / inverse_penalty_p, reactive=reactive)
         rule = _CheckedStopRule(
             limits=register.limits,
             buy=register.buy,
@@ -142,18 +145,18 @@ class Session:
         start, balance = None, Balance.BY_DAY
         if not asks_tariff:
             balance = Balance.NONE
-            blank = np.zeros((len(members), register.interval_count))
+            zeros = np.zeros((len(buses), register.interval_count))
             start = ExchangeState(
-                target_p=self.fallback_p[members],
-                target_q=self.fallback_q[members],
-                price_p=blank + register.buy,
-                price_q=blank,
+                target_p=self.fallback_p[buses],
+                target_q=self.fallback_q[buses],
+                price_p=zeros + register.buy,
+                price_q=zeros,
             )
         coordinator = Coordinator(
-            terms, register.limits, metric, replace(settings, balance=balance)
+            view, register.limits, penalties, replace(settings, balance=balance)
         )
-        known = self.fallback_p, self.fallback_q
-        self.loop = Loop(coordinator, rule, *known, opening=start, last=last)
+        forecasts = self.fallback_p, self.fallback_q
+        self.loop = Loop(coordinator, rule, *forecasts, opening=start, last=last)
 
     def absorb(self, received: AnswersReceived) -> None:
         """Apply the solutions of a step and determine the next step."""
@@ -172,7 +175,7 @@ class Session:
             self.status = str(self.loop.status)
 
     def _recover_demands(self, received: AnswersReceived) -> tuple[Floats, Floats]:
-        """Recover the members' net demands with the rows that sites declared."""
+        """Unmask the net demands with the rows of their masks that the sites have disclosed."""
         count = self.public.register.interval_count
         demand_p = np.zeros((len(self.members), count))
         demand_q = np.zeros_like(demand_p)
@@ -187,14 +190,14 @@ class Session:
         return demand_p, demand_q
 
     def _take(self, received: AnswersReceived, demand_p: Floats, demand_q: Floats) -> None:
-        members, loop, self.answered = self.indices, self.loop, self.loop.offer
+        buses, loop, self.answered = self.indices, self.loop, self.loop.offer
         loop.take(SiteAnswer([], demand_p, demand_q), received.own_cost)
         cost = received.own_cost + loop.rule.exchange_cost(loop.demand[0])
         self.history.append(Progress(loop.iteration, loop.primal, loop.dual, cost))
         target = loop.result
-        target_p, target_q = target.target_p[members], target.target_q[members]
-        off = np.abs(np.concatenate([demand_p - target_p, demand_q - target_q]))
-        self.primal = float(off.max(initial=0.0))
+        target_p, target_q = target.target_p[buses], target.target_q[buses]
+        residual = np.abs(np.concatenate([demand_p - target_p, demand_q - target_q]))
+        self.primal = float(residual.max(initial=0.0))
         self.report = StepReport(
             received.step,
             received.kind,
@@ -229,23 +232,25 @@ class Session:
         """Continue without these sites, counting them at their forecast."""
         before = self.indices
         self.excluded |= set(excluded)
-        self.status = "" if self.members else "nobody"
+        self.status = "" if self.members else "nobody"  # No flexible site is left.
         if self.members:
-            fallen = sorted(set(before) - set(self.indices))
-            self.loop = self.loop.without(fallen, self.fallback_p, self.fallback_q)
+            removed = sorted(set(before) - set(self.indices))
+            self.loop = self.loop.without(removed, self.fallback_p, self.fallback_q)
 
     def prices(self, site: str) -> SitePrices:
-        """Return a member's current prices and targets."""
+        """Return a site's current prices and targets."""
         return SitePrices.of(self.loop.offer, self.members.index(site))
 
     def linear(self, site: str) -> Floats:
-        """Return the c' of a member that follows from the current prices and targets."""
+        """Return the c' of a site that follows from the current prices and targets."""
         return self.bids[site].linear(self.kind, self.prices(site))
 
     def asked(self, step: int, site: str, site_prices: SitePrices) -> tuple[Offered, Tasked]:
-        """Return the message with a member's prices, and the matching task for the others."""
+        """Return the message with a site's prices, and the task for workers and validators."""
         linear = octets_of(self.bids[site].linear(self.kind, site_prices))
         prices = octets_of(site_prices.price_p), octets_of(site_prices.price_q)
         targets = octets_of(site_prices.target_p), octets_of(site_prices.target_q)
-        offered = Offered(step, self.kind, site, *prices, *targets, linear, site_prices.power)
-        return offered, self.bids[site].book.tasked(step, self.kind, linear, site_prices.power)
+        price_message = Offered(step, self.kind, site, *prices, *targets, linear, site_prices.power)
+        return price_message, self.bids[site].book.tasked(
+            step, self.kind, linear, site_prices.power
+        )

@@ -1,4 +1,10 @@
-"""A site process, whose edge devices bid, announce problems and recover schedules [masked 9.4]."""
+"""A site process, whose edge devices bid, announce problems and recover schedules [masked 9.4].
+
+An *edge device* is a site's controller, and its *bid* is the site's optimisation problem. In each
+*step* on the ledger, the operator's prices determine the linear cost c' of the masked problem, and
+the device announces the digest of that problem for a worker to solve. Handlers do no I/O and return
+effects (:mod:`veilgrid.machine`).
+"""
 
 import hashlib
 from collections.abc import Mapping, Sequence
@@ -69,8 +75,8 @@ class Stretched:
     def octets(self, count: int) -> bytes:
         """Return the next bytes."""
         self._count += 1
-        head = b"veilgrid mask 1" + self._seed + self._count.to_bytes(8, "big")
-        return hashlib.shake_256(head).digest(count)
+        prefix = b"veilgrid mask 1" + self._seed + self._count.to_bytes(8, "big")
+        return hashlib.shake_256(prefix).digest(count)
 
 
 def edge_kernel(
@@ -81,7 +87,7 @@ def edge_kernel(
 
 
 def is_bid_sound(site: Site) -> bool:
-    """Return whether a bid is valid: finite, with ordered bounds, and feasible on its own.
+    """Return whether a bid is valid: finite, convex and with ordered bounds.
 
     The uncontrolled set-points must lie within the bid's bounds.
     """
@@ -99,7 +105,16 @@ def is_bid_sound(site: Site) -> bool:
 
 @dataclass(slots=True)
 class _Device:
-    """The bid, mask and latest solutions of one edge device."""
+    """The bid, mask and latest solutions of one edge device.
+
+    Attributes
+    ----------
+    announced, kinds
+        The digest that it announced, and the kind of subproblem, by step.
+    settled, recovered
+        The step and digest of the newest accepted solution, and of the one that the set-points were
+        recovered from.
+    """
 
     site: Site
     cost_alone: float | None
@@ -172,12 +187,12 @@ class EdgeDevices:
                 return [*self.ledger.again(), *self._fetch()]
             case Computed(("edge", name), edge):
                 self._declare(str(name), edge)
-            case Received(sender, Offered() as offered) if sender == operator:
-                return self._on_offer(offered)
+            case Received(sender, Offered() as prices) if sender == operator:
+                return self._on_offer(prices)
             case Received(sender, FetchProblem(name, digest)):
                 return self._serve(sender, name, digest)
-            case Received(_, Solved() as solved):
-                self._on_solved(solved)
+            case Received(_, Solved() as solution):
+                self._on_solved(solution)
             case Received(sender, FetchBook(name)):
                 device = self.devices.get(name)
                 return [Send(sender, device.declared.book)] if device and device.declared else []
@@ -201,12 +216,12 @@ class EdgeDevices:
                 arguments = (device.site, *self._penalties[bus_of(name)], self._seeds[name])
                 effects.append(Compute(("edge", name), edge_kernel, (*arguments, self._options)))
             else:
-                demand = device.site.uncontrolled
+                uncontrolled = device.site.uncontrolled
                 device.declared = Declared(
                     BidDigests(name),
-                    octets_of(device.site.demand_p(demand)),
-                    octets_of(device.site.demand_q(demand)),
-                    costs=(device.site.cost(demand), 0.0),
+                    octets_of(device.site.demand_p(uncontrolled)),
+                    octets_of(device.site.demand_q(uncontrolled)),
+                    costs=(device.site.cost(uncontrolled), 0.0),
                 )
         return effects
 
@@ -249,17 +264,19 @@ class EdgeDevices:
     # -- steps -----------------------------------------------------------------------------------
 
     def _on_offer(self, offered: Offered) -> list[Effect]:
-        """Announce the c' of an offer, if the edge device computes the same one."""
+        """Announce the operator's c', if the edge device derives the same one from the prices."""
         device, view = self.devices.get(offered.site), self.ledger.view
         if device is None or device.edge is None or offered.step < view.iteration:
             return []
-        due = _problem_due(device.edge, offered)
-        offered_linear = (
-            None if due is None else decode_checked_doubles(offered.linear, len(due.linear))
+        expected = _problem_due(device.edge, offered)
+        stated_linear = (
+            None
+            if expected is None
+            else decode_checked_doubles(offered.linear, len(expected.linear))
         )
-        if due is None or offered_linear is None or not agrees(offered_linear, due.linear):
+        if expected is None or stated_linear is None or not agrees(stated_linear, expected.linear):
             return []
-        digest = self._digest_to_announce(offered, linear_digest(due.digest, offered_linear))
+        digest = self._digest_to_announce(offered, linear_digest(expected.digest, stated_linear))
         if digest is None:
             return []
         device.kinds = {s: k for s, k in device.kinds.items() if s > offered.step - 8}
@@ -285,24 +302,24 @@ class EdgeDevices:
         view, effects = self.ledger.view, list[Effect]()
         if view.is_open and view.is_bidding:
             for name, device in self.devices.items():
-                is_let_in = not self.agreement.is_attested or name in view.admitted
-                if device.declared is not None and is_let_in and name not in self._bid:
+                is_admitted = not self.agreement.is_attested or name in view.admitted
+                if device.declared is not None and is_admitted and name not in self._bid:
                     self._bid.add(name)
                     bid = Bid(self.agreement.day, device.declared.book.digest)
                     effects += self.ledger.clients.submit(name, bid)
                     effects.append(Send(NodeId(self.agreement.operator), device.declared))
                     effects += send_all(self.agreement.validators, device.declared.book)
         for name, task in view.tasks.items():
-            device_ = self.devices.get(name)
-            if device_ is not None and task.accepted:
-                if device_.kinds.get(view.iteration) in (TARIFF, NEAR):
-                    device_.settled = (view.iteration, task.solution)
+            own_device = self.devices.get(name)
+            if own_device is not None and task.accepted:
+                if own_device.kinds.get(view.iteration) in (TARIFF, NEAR):
+                    own_device.settled = (view.iteration, task.solution)
                 self._recover(name)
-        if view.last is not None:  # Settled one step before: a restart has forgotten its kind.
+        if view.last is not None:  # The plan is that of the step before the final gap check.
             step = view.last.iteration - 1
-            for name, device_ in self.devices.items():
+            for name, own_device in self.devices.items():
                 if digest := view.solution(step, name):
-                    device_.settled = (step, digest)
+                    own_device.settled = (step, digest)
                     self._recover(name)
         if view.settlement is not None and not self._told_costs:
             self._told_costs = True
@@ -319,11 +336,11 @@ class EdgeDevices:
         if device.edge is None or device.settled in (None, device.recovered):
             return
         step, digest = device.settled or (0, b"")
-        solved = device.solved.get(step)
-        if solved is None or solved.claim.solution != digest:
+        message = device.solved.get(step)
+        if message is None or message.claim.solution != digest:
             return
-        solution = solution_of(solved)
-        if solution is not None and solved.digest == digest:
+        solution = solution_of(message)
+        if solution is not None and message.digest == digest:
             device.setpoints = device.edge.setpoints(solution)
             device.recovered = device.settled
 
@@ -367,8 +384,8 @@ class EdgeDevices:
 def _problem_due(edge: EdgeDevice, offered: Offered) -> MaskedProblem | None:
     """Return an edge device's problem for the given prices, or None if they are malformed."""
     parts = (offered.price_p, offered.price_q, offered.target_p, offered.target_q)
-    read = [decode_checked_doubles(part, edge.form.site.interval_count) for part in parts]
-    valid = [part for part in read if part is not None]
+    decoded = [decode_checked_doubles(part, edge.form.site.interval_count) for part in parts]
+    valid = [part for part in decoded if part is not None]
     if len(valid) < len(parts) or abs(offered.power) > IntervalBalance.POWER_MAX:
         return None
     price_p, price_q, target_p, target_q = valid

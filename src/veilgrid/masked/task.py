@@ -4,6 +4,9 @@ A task is identified by the digest of its data, and a worker signs the digests o
 solution. Each validator checks the signature and the digests, recomputes the optimality certificate
 from the masked data, and votes. ``2f + 1`` of the ``3f + 1`` votes decide [masked 4]. The threat
 model is in [privacy 3].
+
+A masked problem is ``min y'H'y/2 + c'.y`` subject to ``G'y <= h'``. A site registers two: the
+*proximal* ADMM subproblem, and the *best response* to prices, which has no penalty term.
 """
 
 import hashlib
@@ -65,12 +68,12 @@ class Claim(msgspec.Struct, frozen=True, tag=True):
 
 
 def replace_signature(claim: Claim, signature: bytes) -> Claim:
-    """Return a claim with another signature."""
+    """Return a commitment with another signature."""
     return msgspec.structs.replace(claim, signature=signature)
 
 
 class Vote(msgspec.Struct, frozen=True, tag="Verdict"):
-    """A validator's vote on a claim. An empty ``reason`` accepts it."""
+    """A validator's vote on a solution. An empty ``reason`` accepts it."""
 
     task: bytes
     solution: bytes
@@ -80,7 +83,7 @@ class Vote(msgspec.Struct, frozen=True, tag="Verdict"):
 
 
 class Refusal(StrEnum):
-    """The reasons for which a validator rejects a claim."""
+    """The reasons for which a validator rejects a solution."""
 
     OTHER_WORKER = "from a worker that the task is not assigned to"
     UNSIGNED = "without a valid signature of its worker"
@@ -92,7 +95,7 @@ class Refusal(StrEnum):
 
 
 class WorkerSolution(NamedTuple):
-    """A claim, together with the off-ledger solution that it refers to."""
+    """A signed commitment, together with the off-ledger solution that it refers to."""
 
     claim: Claim
     solution: DenseSolution
@@ -105,7 +108,7 @@ def assign(problem: MaskedProblem, site: str, iteration: int, kind: str, worker:
 
 
 def solution_digest(data: bytes) -> bytes:
-    """Return the digest by which a claim identifies a solution."""
+    """Return the digest by which a commitment identifies a solution."""
     return hashlib.sha256(b"masked solution 1 " + data).digest()
 
 
@@ -114,9 +117,9 @@ def sign_solution(
 ) -> WorkerSolution:
     """Sign a solution of a task."""
     digest = solution_digest(solution.octets)
-    claim = Claim(task=task.digest, solution=digest, worker=worker)
+    commitment = Claim(task=task.digest, solution=digest, worker=worker)
     return WorkerSolution(
-        replace_signature(claim, signer.sign(CLAIM_DOMAIN, claim.signed)), solution
+        replace_signature(commitment, signer.sign(CLAIM_DOMAIN, commitment.signed)), solution
     )
 
 
@@ -161,18 +164,18 @@ def refusal(
     problem
         The data under the task's digest.
     submission
-        The worker's claim and solution.
+        The worker's commitment and solution.
     verify_key
         The key of the worker that the task is assigned to.
     """
-    claim, solution = submission
-    if claim.worker != task.worker:
+    commitment, solution = submission
+    if commitment.worker != task.worker:
         return Refusal.OTHER_WORKER
-    if not verify(verify_key, CLAIM_DOMAIN, claim.signed, claim.signature):
+    if not verify(verify_key, CLAIM_DOMAIN, commitment.signed, commitment.signature):
         return Refusal.UNSIGNED
-    if claim.task != task.digest or linear_digest(problem.digest, problem.linear) != task.data:
+    if commitment.task != task.digest or linear_digest(problem.digest, problem.linear) != task.data:
         return Refusal.OTHER_TASK
-    if solution_digest(solution.octets) != claim.solution:
+    if solution_digest(solution.octets) != commitment.solution:
         return Refusal.OTHER_SOLUTION
     residuals = certificate(problem, solution)
     if not np.isfinite(residuals.primal):
@@ -203,13 +206,13 @@ class Council:
 
     @property
     def quorum(self) -> int:
-        """The number of verdicts that decide on a claim."""
+        """The number of votes that decide on a solution."""
         return 2 * self.fault_max + 1
 
     def verdicts(
         self, task: SolveTask, problem: MaskedProblem, submission: WorkerSolution, verify_key: bytes
     ) -> list[Vote]:
-        """Collect independent verdicts until a quorum agrees."""
+        """Collect independent votes until a quorum agrees."""
         collected: list[Vote] = []
         for name in self.names[: self.quorum]:
             reason = refusal(task, problem, submission, verify_key)
@@ -225,24 +228,21 @@ class Council:
         return collected
 
     def outcome(self, verdicts: Sequence[Vote]) -> bool | None:
-        """Count verdicts of different validators: True, False, or None while undecided."""
-        known = {
-            verdict.validator: verdict.is_accepted
-            for verdict in verdicts
-            if verdict.validator in self.names
+        """Count votes of different validators: True, False, or None while undecided."""
+        by_validator = {
+            vote.validator: vote.is_accepted for vote in verdicts if vote.validator in self.names
         }
-        yes = sum(known.values())
-        if yes >= self.quorum:
+        accept_count = sum(by_validator.values())
+        if accept_count >= self.quorum:
             return True
-        return False if len(known) - yes >= self.quorum else None
+        return False if len(by_validator) - accept_count >= self.quorum else None
 
 
 def with_linear(problem: MaskedProblem, linear: Floats) -> MaskedProblem:
     """Return the problem with another c', keeping cached values that do not depend on it."""
-    after = replace(problem, linear=linear)
-    for name in ("octets", "digest", "lengths"):
-        after.__dict__[name] = getattr(problem, name)
-    return after
+    updated = replace(problem, linear=linear)
+    vars(updated).update(encoded=problem.octets, digest=problem.digest, row_norms=problem.lengths)
+    return updated
 
 
 _STIFFENED: Final = WeakValueDictionary[tuple[bytes, bytes, int], MaskedProblem]()
@@ -250,7 +250,7 @@ _STIFFENED: Final = WeakValueDictionary[tuple[bytes, bytes, int], MaskedProblem]
 
 
 def scale_penalty(near: MaskedProblem, cheapest: MaskedProblem, power: int) -> MaskedProblem:
-    """Return H', G', h' of ``near``, its penalties multiplied by ``BALANCE_FACTOR ** power``.
+    """Return the proximal problem with its penalties scaled by ``BALANCE_FACTOR ** exponent``.
 
     The two registered H' differ by the penalties alone, so nothing is registered again [masked 5].
     Entry by entry it is the same on every processor, and so is its digest.
@@ -268,7 +268,7 @@ def scale_penalty(near: MaskedProblem, cheapest: MaskedProblem, power: int) -> M
 def site_gap_of(sites: Iterable[tuple[MaskedProblem, Floats, Floats]]) -> float:
     """Return the sites' total optimality gap, in currency units [masked 3.3].
 
-    Each site gives its unpenalised problem, its masked solution in the plan, and the cheapest one.
+    Each site gives its unpenalised problem, its masked solution in the plan, and its best response.
     """
     return sum(
         (

@@ -1,4 +1,10 @@
-"""The validator of a masked day, a replica that verifies results outside ``apply`` [masked 9.4]."""
+"""The validator of a masked day: a ledger replica that also verifies results [masked 9.4].
+
+In each *step* on the ledger, every flexible site has one *task*: the masked problem
+``min y'H'y/2 + c'.y`` subject to ``G'y <= h'``, which a worker solves. The operator then proposes a
+report. Floating-point checks cannot run in the replicated state machine, so each validator runs
+them here and submits a vote. Handlers do no I/O and return effects (:mod:`veilgrid.machine`).
+"""
 
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
@@ -72,18 +78,18 @@ _JUDGED_MAX: Final = 1 << 12
 
 
 def judge_kernel(task: SolveTask, problem: MaskedProblem, solved: Solved, key: bytes) -> bool:
-    """Recompute a claim's certificate from masked data; return whether it holds."""
+    """Return whether a worker's solution is authentic and optimal, using only masked data."""
     data = linear_digest(problem.digest, problem.linear)
     cache_key = task, data, solved.claim, len(solved.variables), solved.digest, key
-    holds = _JUDGED.get(cache_key)
-    if holds is None:
+    is_valid = _JUDGED.get(cache_key)
+    if is_valid is None:
         solution = solution_of(solved)
         submission = None if solution is None else WorkerSolution(solved.claim, solution)
-        holds = submission is not None and refusal(task, problem, submission, key) is None
+        is_valid = submission is not None and refusal(task, problem, submission, key) is None
         if len(_JUDGED) >= _JUDGED_MAX:
             _JUDGED.clear()
-        _JUDGED[cache_key] = holds
-    return holds
+        _JUDGED[cache_key] = is_valid
+    return is_valid
 
 
 class Validator(DayReplica):
@@ -92,7 +98,7 @@ class Validator(DayReplica):
     Parameters
     ----------
     public
-        Network and tariff, to recompute the last step.
+        The network and the tariff, with which the last step is recomputed.
     tells_all
         Whether the replica's outcomes are passed on as effects, for checkers and exports.
     """
@@ -135,23 +141,23 @@ class Validator(DayReplica):
             case TimerFired(name) if name.startswith(("late ", "absent ")):
                 return self._on_timeout(name)
             case Computed(
-                ("judge", int() as step, str() as site, str() as worker, digest), verdict
+                ("solution", int() as step, str() as site, str() as worker, digest), verdict
             ):
                 return self._judge_solution(step, site, worker, digest, is_accepted=bool(verdict))
             case Computed(("report", int() as step, bytes() as subject), verdict):
                 return self._on_approval(step, subject, is_accepted=bool(verdict))
-            case Received(sender, Tasked() as tasked) if sender == operator:
-                return self._on_task(tasked)
+            case Received(sender, Tasked() as task_message) if sender == operator:
+                return self._on_task(task_message)
             case Received(sender, StepReport() as report) if sender == operator:
                 self._reports[report.step] = report
                 self._reports = {s: r for s, r in self._reports.items() if s > report.step - 3}
             case Received(_, ProblemData() as data):
                 self.cache.keep(data, frozenset(self.cache.missing))
                 self._touched.update(self.view.tasks)
-            case Received(sender, Solved() as solved):
-                self._on_solved(sender, solved)
-            case Received(sender, BidDigests(site=site) as book) if sender == self._home(site):
-                self._books.setdefault(site, book)
+            case Received(sender, Solved() as solution):
+                self._on_solved(sender, solution)
+            case Received(sender, BidDigests(site=site) as digests) if sender == self._home(site):
+                self._books.setdefault(site, digests)
                 self._touched.add(site)
             case Received(sender, FetchSolved(step, site)):
                 accepted = self._accepted.get((step, site))
@@ -180,14 +186,14 @@ class Validator(DayReplica):
         step = self.view.iteration
         for site, task in tasks.items():
             if task.accepted and (step, site) not in self._accepted:
-                solved = self._solved.get((step, site, task.accepted))
-                if solved is not None and solved.claim.solution == task.solution:
-                    self._accepted[step, site] = solved
-                    tasked = self.cache.tasks.get((step, site))
-                    if tasked is not None:
-                        self._warm.add((site, tasked.kind, tasked.power, task.accepted))
+                message = self._solved.get((step, site, task.accepted))
+                if message is not None and message.claim.solution == task.solution:
+                    self._accepted[step, site] = message
+                    task_message = self.cache.tasks.get((step, site))
+                    if task_message is not None:
+                        self._warm.add((site, task_message.kind, task_message.power, task.accepted))
 
-    # -- what arrives beside the ledger ----------------------------------------------------------
+    # -- off-ledger messages ---------------------------------------------------------------------
 
     def _on_task(self, tasked: Tasked) -> list[Effect]:
         """Store a task's c' and start the timeout for its site's announcement."""
@@ -210,8 +216,8 @@ class Validator(DayReplica):
             self._solved[*key, sender] = solved
             self._touched.add(solved.site)
         if solved.step <= step and key not in self._accepted:
-            due = self.view.solution(*key)
-            if due and solved.digest == due == solved.claim.solution:
+            expected = self.view.solution(*key)
+            if expected and solved.digest == expected == solved.claim.solution:
                 self._accepted[key] = solved
 
     def _fetch(self) -> list[Effect]:
@@ -254,7 +260,7 @@ class Validator(DayReplica):
             if self.view.solution(number, site) and (number, site) not in self._accepted
         ]
 
-    # -- what it does ----------------------------------------------------------------------------
+    # -- actions ---------------------------------------------------------------------------------
 
     def _act(self) -> list[Effect]:
         view, effects = self.view, super()._act()
@@ -291,20 +297,23 @@ class Validator(DayReplica):
 
     def _timeout_ns(self, step: int, site: str, worker: str) -> int:
         """Return the timeout, which is longer if the worker has new problems or a queue."""
-        tasked = self.cache.tasks.get((step, site))
-        is_known = tasked is not None and (site, tasked.kind, tasked.power, worker) in self._warm
+        task_message = self.cache.tasks.get((step, site))
+        is_warm = (
+            task_message is not None
+            and (site, task_message.kind, task_message.power, worker) in self._warm
+        )
         queue = sum(worker in task.workers for task in self.view.tasks.values())
-        times = max(1, queue // QUEUE_USUAL) * (1 if is_known else COLD_FACTOR)
-        return self.agreement.patience.worker_ns * times
+        factor = max(1, queue // QUEUE_USUAL) * (1 if is_warm else COLD_FACTOR)
+        return self.agreement.patience.worker_ns * factor
 
     def _judge(self, step: int, site: str, task: TaskView) -> list[Effect]:
         """Verify the certificates of the solutions that have no verdict yet."""
-        open_ = {
+        unverified = {
             worker: digest
             for worker, digest in task.solutions.items()
             if (step, site, worker, digest, task.attempt) not in self._judging
         }
-        if not open_:
+        if not unverified:
             return []
         problem = self.cache.problem(step, site)
         if problem is None or linear_digest(problem.digest, problem.linear) != task.problem:
@@ -312,26 +321,28 @@ class Validator(DayReplica):
         if not self._matches_bid(step, site):
             return []
         effects: list[Effect] = []
-        for worker, digest in open_.items():
-            solved = self._solved.get((step, site, worker))
+        for worker, digest in unverified.items():
+            message = self._solved.get((step, site, worker))
             key = (step, site, worker, digest, task.attempt)
-            if solved is None or solved.claim.solution != digest:
+            if message is None or message.claim.solution != digest:
                 continue
             self._judging.add(key)
             kind = self.cache.tasks[step, site].kind
             expected = SolveTask(
                 site=site, iteration=step, kind=kind, data=task.problem, worker=worker
             )
-            arguments = (expected, problem, solved, self.agreement.keys[worker])
-            effects.append(Compute(("judge", *key[:4]), judge_kernel, arguments))
+            arguments = (expected, problem, message, self.agreement.keys[worker])
+            effects.append(Compute(("solution", *key[:4]), judge_kernel, arguments))
         return effects
 
     def _matches_bid(self, step: int, site: str) -> bool:
         """Return whether a task's H', G', h' are those that the site has bid."""
-        tasked, book = self.cache.tasks[step, site], self._books.get(site)
-        if book is None or book.digest != self.view.bids.get(site):
+        task_message, digests = self.cache.tasks[step, site], self._books.get(site)
+        if digests is None or digests.digest != self.view.bids.get(site):
             return False
-        return tasked == book.tasked(step, tasked.kind, tasked.linear, tasked.power)
+        return task_message == digests.tasked(
+            step, task_message.kind, task_message.linear, task_message.power
+        )
 
     def _judge_solution(
         self, step: int, site: str, worker: str, digest: Any, *, is_accepted: bool
@@ -343,33 +354,33 @@ class Validator(DayReplica):
         return self.clients.submit(self.me, verdict)
 
     def _verdict(self, is_accepted: bool) -> bool:
-        """Return the verdict on a claim. A dishonest validator overrides this."""
+        """Return the verdict on a solution. A dishonest validator overrides this."""
         return is_accepted
 
     def _on_timeout(self, name: str) -> list[Effect]:
         """Report the participants that missed the timeout."""
         view, day = self.view, self.agreement.day
-        kind, step_text, rest = name.split(" ", 2)
+        kind, step_text, subject = name.split(" ", 2)
         step = int(step_text)
         if step != view.iteration:
             return []
         if kind == "late":
-            site, worker = rest.rsplit(" ", 1)
+            site, worker = subject.rsplit(" ", 1)
             return self._on_late(step, site, worker)
-        task = view.tasks.get(rest)
-        if rest in view.excluded or (task is not None and task.accepted):
+        task = view.tasks.get(subject)
+        if subject in view.excluded or (task is not None and task.accepted):
             return []
-        is_there = (
+        has_delivered = (
             task is not None
             and bool(task.workers)
-            and self.cache.data_digest(step, rest) == task.problem
-            and self._matches_bid(step, rest)
+            and self.cache.data_digest(step, subject) == task.problem
+            and self._matches_bid(step, subject)
         )
-        again = SetTimer(name, self.agreement.patience.site_ns)
-        if is_there:
-            return [again]
-        self._absent.add(rest)
-        return [*self.clients.submit(self.me, Absent(day, rest)), again]
+        retry_timer = SetTimer(name, self.agreement.patience.site_ns)
+        if has_delivered:
+            return [retry_timer]
+        self._absent.add(subject)
+        return [*self.clients.submit(self.me, Absent(day, subject)), retry_timer]
 
     def _on_late(self, step: int, site: str, worker: str) -> list[Effect]:
         task, day = self.view.tasks.get(site), self.agreement.day
@@ -379,7 +390,7 @@ class Validator(DayReplica):
         if (step, site, worker, digest, task.attempt) in self._judging:
             return []
         if digest is not None and self.cache.problem(step, site) is None:
-            return []  # The site withholds what is needed; its own timer runs.
+            return []  # The site withholds its problem, which its own timeout covers.
         return self.clients.submit(self.me, Late(day, step, site, worker, task.attempt))
 
     # -- steps and settlement --------------------------------------------------------------------
@@ -392,23 +403,25 @@ class Validator(DayReplica):
             if report is None or report.digest != proposal.digest:
                 return []
             if report.is_last and not self._has_all(step, report):
-                return []  # A restart lost it; others have it.
-            subject = subject_of(proposal)
-            if not self._once("report", step, subject, len(self.view.excluded)):
+                return []  # The data was lost in a restart and is fetched from others.
+            proposal_digest = subject_of(proposal)
+            if not self._once("report", step, proposal_digest, len(self.view.excluded)):
                 return []
-            members = [m for m in self.agreement.members if m not in self.view.excluded]
-            if list(report.members) != members:
-                return self._on_approval(step, subject, is_accepted=False)
+            active_sites = [m for m in self.agreement.members if m not in self.view.excluded]
+            if list(report.members) != active_sites:
+                return self._on_approval(step, proposal_digest, is_accepted=False)
             arguments = (self._public(), report, proposal, self._site_gap(report))
-            return [Compute(("report", step, subject), report_kernel, arguments)]
+            return [Compute(("report", step, proposal_digest), report_kernel, arguments)]
         if isinstance(proposal, ProposeSettlement):
             report, last = self._reports.get(step - 1), self.view.last
             if report is None or last is None or report.digest != last.digest:
                 return []
-            subject = subject_of(proposal)
-            if not self._once("settle", step, subject):
+            proposal_digest = subject_of(proposal)
+            if not self._once("settle", step, proposal_digest):
                 return []
-            return self._on_approval(step, subject, is_accepted=self._settles(proposal, report))
+            return self._on_approval(
+                step, proposal_digest, is_accepted=self._settles(proposal, report)
+            )
         return []
 
     def _public(self) -> PublicDay:
@@ -454,16 +467,16 @@ class Validator(DayReplica):
         """Return whether the payments are the agreed ones, or else prices times demands."""
         if self._payments is not None:
             return dict(proposal.payments) == self._payments
-        due = payments_of(self.public, report)
-        if due is None:
+        expected = payments_of(self.public, report)
+        if expected is None:
             return False
         proposed = dict(proposal.payments)
         buses = [f"site:{bus}" for bus in self.agreement.buses]
-        return proposed == dict(zip(buses, due, strict=True))
+        return proposed == dict(zip(buses, expected, strict=True))
 
 
 def payments_of(public: PublicDay, report: StepReport) -> list[int] | None:
-    """Return all payments by bus that follow from a last report, integer micro-units."""
+    """Return each bus's payment under the final report, in millionths of a currency unit."""
     shape = (public.register.bus_count, public.register.interval_count)
     parts = [
         decode_checked_doubles(part, *shape)
@@ -472,8 +485,8 @@ def payments_of(public: PublicDay, report: StepReport) -> list[int] | None:
     if any(part is None for part in parts):
         return None
     price_p, price_q, demand_p, demand_q = parts
-    paid = (price_p * demand_p + price_q * demand_q).sum(axis=1)  # type: ignore[operator]
-    payments = [round(float(amount) * 1e6) for amount in paid]
+    amounts = (price_p * demand_p + price_q * demand_q).sum(axis=1)  # type: ignore[operator]
+    payments = [round(float(amount) * 1e6) for amount in amounts]
     payments[public.register.limits.tree.root] -= sum(payments)
     return payments
 
@@ -481,7 +494,7 @@ def payments_of(public: PublicDay, report: StepReport) -> list[int] | None:
 def report_kernel(
     public: PublicDay, report: StepReport, proposal: ProposeIteration, site_gap: float | None
 ) -> bool:
-    """Recompute a step's residual and, of the last one, limits, prices, rent and gap."""
+    """Check a step's residual or, for the last step, its limits, prices and optimality gap."""
     if not report.is_last:
         return proposal.is_last == report.is_last and _residual_holds(public, report, proposal)
     if not proposal.is_last or site_gap is None:
@@ -503,19 +516,18 @@ def report_kernel(
     rent = recompute_rent(public, (price_p, price_q), (target_p, target_q), report.inner or 0.0)
     exchange = demand_p.sum(axis=0)
     cost = float(np.maximum(register.buy * exchange, register.sell * exchange).sum())
-    paid = float((price_p * demand_p).sum() + (price_q * demand_q).sum())
+    payment_total = float((price_p * demand_p).sum() + (price_q * demand_q).sum())
     scale = max(abs(cost), public.turnover_min * register.unit)
-    return rent is not None and cost - paid + rent + site_gap <= GAP_ACCEPTED * scale
+    return rent is not None and cost - payment_total + rent + site_gap <= GAP_ACCEPTED * scale
 
 
 def recompute_rent(
     public: PublicDay, price: tuple[Floats, Floats], target: tuple[Floats, Floats], inner: float
 ) -> float | None:
-    """Return the rent at stated prices, currency; None if they are impossible in this network.
+    """Return the congestion rent in currency, or None if the stated prices are impossible.
 
-    The network step is repeated at the state that has these targets and prices. Its fixed point
-    is what the operator must have stated. The rent counts the true limits, so what the ``inner``
-    distance from them costs is part of the gap.
+    The network step of ADMM is repeated at the stated targets and prices, and must reproduce them.
+    The rent uses the true limits, so the cost of the tightening margin is part of the gap.
     """
     if not 0.0 <= inner <= INNER_MAX:
         return None
@@ -532,12 +544,12 @@ def recompute_rent(
     state_p = target[0] + price[0] * register.inverse_penalty_p[:, np.newaxis]
     state_q = target[1] + price[1] * register.inverse_penalty_q[:, np.newaxis]
     projection = step.project(state_p, state_q)
-    moved = max(
+    price_error = max(
         float(np.abs(projection.price_p - price[0]).max(initial=0.0)),
         float(np.abs(projection.price_q - price[1]).max(initial=0.0)),
     )
-    highest = float(np.max(np.abs(register.buy))) or register.unit
-    return float(projection.rent.sum()) if moved <= PRICE_ACCEPTED * highest else None
+    tariff_max = float(np.max(np.abs(register.buy))) or register.unit
+    return float(projection.rent.sum()) if price_error <= PRICE_ACCEPTED * tariff_max else None
 
 
 def _residual_holds(public: PublicDay, report: StepReport, proposal: ProposeIteration) -> bool:
@@ -551,6 +563,6 @@ def _residual_holds(public: PublicDay, report: StepReport, proposal: ProposeIter
     if any(part is None for part in parts):
         return False
     demand_p, demand_q, target_p, target_q = (part for part in parts if part is not None)
-    off = np.abs(np.concatenate([demand_p - target_p, demand_q - target_q]))
-    primal = round(float(off.max(initial=0.0)) / RESIDUAL_UNIT)
+    residual = np.abs(np.concatenate([demand_p - target_p, demand_q - target_q]))
+    primal = round(float(residual.max(initial=0.0)) / RESIDUAL_UNIT)
     return abs(primal - proposal.primal_residual) <= 1

@@ -1,4 +1,9 @@
-"""The worker of a masked day, which solves and signs its assigned tasks [masked 9.4]."""
+"""The worker of a masked day, which solves and signs its assigned tasks [masked 9.4].
+
+A *task* is one site's masked problem ``min y'H'y/2 + c'.y`` subject to ``G'y <= h'`` in one *step*
+on the ledger. The site sends H', G' and h' once, and the operator sends c' for each step. Handlers
+do no I/O and return effects (:mod:`veilgrid.machine`).
+"""
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
@@ -75,7 +80,7 @@ def _read(data: ProblemData) -> MaskedProblem | None:
         matrix=matrix.reshape(rows, width),
         bound=bound,
     )
-    problem.__dict__["octets"] = data.octets
+    problem.__dict__["encoded"] = data.octets  # Fill the cached property without a copy.
     return problem if problem.digest == data.digest else None
 
 
@@ -125,10 +130,11 @@ class ProblemCache:
     def overdue(self) -> dict[bytes, str]:
         """Return the missing problems, unless some have come since the last call.
 
-        They have megabytes each: asking again for those under way would queue copies before them.
+        Each has several megabytes, so requesting one that is in transit would only queue a
+        duplicate.
         """
-        is_coming, self._count = len(self.problems) > self._count, len(self.problems)
-        return {} if is_coming else self.missing
+        is_arriving, self._count = len(self.problems) > self._count, len(self.problems)
+        return {} if is_arriving else self.missing
 
     def data_digest(self, step: int, site: str) -> bytes | None:
         """Return the digest that the site must have announced, or None if a part is missing."""
@@ -137,25 +143,28 @@ class ProblemCache:
 
     def problem(self, step: int, site: str) -> MaskedProblem | None:
         """Return the whole problem of a task, or None if a part is missing."""
-        tasked = self.tasks.get((step, site))
-        base = self._base(tasked) if tasked else None
-        if tasked is None or base is None:
+        task_message = self.tasks.get((step, site))
+        base = self._base(task_message) if task_message else None
+        if task_message is None or base is None:
             return None
-        linear = decode_checked_doubles(tasked.linear, len(base.linear))
+        linear = decode_checked_doubles(task_message.linear, len(base.linear))
         return None if linear is None else with_linear(base, linear)
 
     def _base(self, tasked: Tasked) -> MaskedProblem | None:
         """Return H', G', h' under a task's penalties; the latest are cached for each site."""
-        base, cheapest = self.problems.get(tasked.base), self.problems.get(tasked.cheapest)
+        base, best_response = self.problems.get(tasked.base), self.problems.get(tasked.cheapest)
         if base is None or not tasked.power:
             return base
-        if cheapest is None or cheapest.matrix.shape != base.matrix.shape:
+        if best_response is None or best_response.matrix.shape != base.matrix.shape:
             return None
         if abs(tasked.power) > IntervalBalance.POWER_MAX:
             return None
         key, cached = (tasked.base, tasked.cheapest, tasked.power), self._stiffened.get(tasked.site)
         if cached is None or cached[0] != key:
-            cached = self._stiffened[tasked.site] = key, scale_penalty(base, cheapest, tasked.power)
+            cached = self._stiffened[tasked.site] = (
+                key,
+                scale_penalty(base, best_response, tasked.power),
+            )
         return cached[1]
 
 
@@ -205,14 +214,14 @@ class Worker:
                 return self.ledger.start()
             case TimerFired(name) if name == AGAIN:
                 return [*self.ledger.again(), *self._fetch()]
-            case Received(sender, Tasked() as tasked) if sender == self.agreement.operator:
-                lacked = self.cache.missing_problems(tasked) if self.cache.put(tasked) else []
-                return self._fetch_problems(dict.fromkeys(lacked, tasked.site))
+            case Received(sender, Tasked() as new_task) if sender == self.agreement.operator:
+                missing = self.cache.missing_problems(new_task) if self.cache.put(new_task) else []
+                return self._fetch_problems(dict.fromkeys(missing, new_task.site))
             case Received(_, ProblemData() as data):
                 self.cache.keep(data, frozenset(self.cache.missing))
             case Received(sender, FetchSolved(step, site)):
-                solved = self._solved.get((step, site))
-                return [Send(sender, solved)] if solved else []
+                message = self._solved.get((step, site))
+                return [Send(sender, message)] if message else []
             case Computed(SolveTask() as task, submission):
                 return self._on_solution(task, submission)
             case Received() | TimerFired():
@@ -248,8 +257,8 @@ class Worker:
             effects.append(Decide(Closed(view.iteration, self.agreement.day.encode())))
         for site, task in view.tasks.items():
             step = view.iteration
-            is_mine = self.me in task.workers and self.me not in task.solutions
-            if not is_mine:
+            is_assigned = self.me in task.workers and self.me not in task.solutions
+            if not is_assigned:
                 continue
             if (step, site) in self._solved:
                 effects += self._submit(step, site, task)
@@ -270,14 +279,13 @@ class Worker:
         self._busy.discard(site)
         if (step, site) not in self.cache.tasks:
             return []
-        solved = Solved.of(site, step, self._prepare_submission(task, submission))
-        self._keep(solved)
-        readers = [*self.agreement.validators, self.agreement.operator]
+        message = Solved.of(site, step, self._prepare_submission(task, submission))
+        self._keep(message)
+        recipients = [*self.agreement.validators, self.agreement.operator]
+        # Only the digest is on the ledger, so the worker has to store the solution itself.
         return [
-            Persist(
-                solved
-            ),  # Only the digest is on the ledger: the worker has to store the solution itself.
-            *send_all([*readers, self.agreement.groups[bus_of(site)]], solved),
+            Persist(message),
+            *send_all([*recipients, self.agreement.groups[bus_of(site)]], message),
         ]
 
     def _keep(self, solved: Solved) -> None:
@@ -287,12 +295,12 @@ class Worker:
         self._solved[solved.step, solved.site] = solved
 
     def _submit(self, step: int, site: str, task: TaskView) -> list[Effect]:
-        """Submit solutions once per assignment, because earlier submissions are rejected."""
+        """Submit a solution once per assignment, because the ledger drops it on reassignment."""
         if self._submitted.get((step, site)) == task.attempt:
             return []
         self._submitted[step, site] = task.attempt
-        solved = self._solved[step, site]
-        expected = (self.agreement.day, step, site, task.problem, solved.claim.solution)
+        message = self._solved[step, site]
+        expected = (self.agreement.day, step, site, task.problem, message.claim.solution)
         return self.ledger.clients.submit(self.me, Solve(*expected))
 
     def _prepare_submission(self, task: SolveTask, submission: WorkerSolution) -> WorkerSolution:  # noqa: ARG002

@@ -27,12 +27,12 @@ REFINED = 1e-14
 
 
 class ActiveSystem:
-    """Solve ``H y + A' f = -c, A y = b`` for changing active rows and costs.
+    """Solve ``H y + A' f = -c, A y = b`` for ``y`` and multipliers ``f``, as rows and costs change.
 
     Parameters
     ----------
-    quadratic : (masked, masked)
-    rows : (row, masked)
+    quadratic : (variable, variable)
+    rows : (row, variable)
         All rows; active ones are chosen by index.
     active : (active row,)
         The indices of the rows to factorise.
@@ -40,21 +40,21 @@ class ActiveSystem:
     Raises
     ------
     scipy.linalg.LinAlgError
-        Rows depend on each other too closely for a factor; so does `move`.
+        The active rows are linearly dependent. :meth:`update_to` can raise this too.
     """
 
     def __init__(self, quadratic: Floats, rows: Floats, active: Integers) -> None:
         self._quadratic, self._all, self._base = quadratic, rows, active
-        self._width = width = len(quadratic)
-        size = width + len(active)
-        soft = np.zeros((size, size), order="F")
-        soft[:width, :width] = quadratic
-        soft[width:, :width] = rows[active]
-        soft[:width, width:] = rows[active].T
+        self._width = variable_count = len(quadratic)
+        size = variable_count + len(active)
+        kkt = np.zeros((size, size), order="F")
+        kkt[:variable_count, :variable_count] = quadratic
+        kkt[variable_count:, :variable_count] = rows[active]
+        kkt[:variable_count, variable_count:] = rows[active].T
         diagonal = np.arange(size)
-        soft[diagonal, diagonal] += np.where(diagonal < width, SOFT_PRIMAL, -SOFT_DUAL)
-        self._factor = _factorise(soft)
-        self._place = {int(row): width + k for k, row in enumerate(active)}
+        kkt[diagonal, diagonal] += np.where(diagonal < variable_count, SOFT_PRIMAL, -SOFT_DUAL)
+        self._factor = _factorise(kkt)
+        self._place = {int(row): variable_count + k for k, row in enumerate(active)}
         self._border: dict[tuple[str, int], tuple[Floats, Floats]] = {}
         self.rows = active
         self._change(active)
@@ -69,10 +69,10 @@ class ActiveSystem:
         self._change(rows)
 
     def _change(self, rows: Integers) -> None:
-        joined = np.setdiff1d(rows, self._base, assume_unique=True)
+        entered = np.setdiff1d(rows, self._base, assume_unique=True)
         left = np.setdiff1d(self._base, rows, assume_unique=True)
-        self._joined, self._kept = joined, np.isin(self._base, rows)
-        keys = [("join", int(row)) for row in joined] + [("leave", int(row)) for row in left]
+        self._joined, self._kept = entered, np.isin(self._base, rows)
+        keys = [("join", int(row)) for row in entered] + [("leave", int(row)) for row in left]
         missing = [key for key in keys if key not in self._border]
         if missing:
             columns = np.stack([self._column(key) for key in missing], axis=1)
@@ -84,9 +84,9 @@ class ActiveSystem:
             return
         self._columns = np.stack([self._border[key][0] for key in keys], axis=1)
         self._solved = np.stack([self._border[key][1] for key in keys], axis=1)
-        corner = -(self._columns.T @ self._solved)
-        corner[np.arange(len(joined)), np.arange(len(joined))] -= SOFT_DUAL
-        self._corner = _factorise(corner)
+        schur_complement = -(self._columns.T @ self._solved)
+        schur_complement[np.arange(len(entered)), np.arange(len(entered))] -= SOFT_DUAL
+        self._corner = _factorise(schur_complement)
 
     def _column(self, key: tuple[str, int]) -> Floats:
         column = np.zeros(self._width + len(self._base))
@@ -98,47 +98,47 @@ class ActiveSystem:
         return column
 
     def solve(self, linear: Floats, bound: Floats) -> tuple[Floats, Floats]:
-        """Return y (masked,) and multipliers of all rows (row,), zero where not active."""
-        width, rows = self._width, self.rows
-        y, force = np.zeros(width), np.zeros(len(self._all))
+        """Return y (variable,) and multipliers of all rows (row,), zero where not active."""
+        variable_count, rows = self._width, self.rows
+        y, multipliers = np.zeros(variable_count), np.zeros(len(self._all))
         size = max(1.0, float(np.max(np.abs(linear), initial=0.0)))
         active = self._all[rows]
-        before = np.inf
+        previous_worst = np.inf
         for _ in range(REFINEMENT_COUNT):
-            off = -linear - self._quadratic @ y - active.T @ force[rows]
-            gone = bound[rows] - active @ y
+            dual_residual = -linear - self._quadratic @ y - active.T @ multipliers[rows]
+            primal_residual = bound[rows] - active @ y
             worst = max(
-                float(np.max(np.abs(off), initial=0.0)) / size,
-                float(np.max(np.abs(gone), initial=0.0)),
+                float(np.max(np.abs(dual_residual), initial=0.0)) / size,
+                float(np.max(np.abs(primal_residual), initial=0.0)),
             )
-            if worst <= REFINED or worst > 0.5 * before:
+            if worst <= REFINED or worst > 0.5 * previous_worst:
                 break
-            before = worst
-            step, push = self._step(off, gone)
+            previous_worst = worst
+            step, multiplier_step = self._step(dual_residual, primal_residual)
             y = y + step
-            force[rows] += push
-        return y, force
+            multipliers[rows] += multiplier_step
+        return y, multipliers
 
     def _step(self, off: Floats, gone: Floats) -> tuple[Floats, Floats]:
         """Solve the bordered, regularised system for residuals of costs and of active rows."""
-        width, rows, joined = self._width, self.rows, self._joined
+        variable_count, rows, entered = self._width, self.rows, self._joined
         retained = self._base[self._kept]
-        push = np.zeros(len(self._all))
-        push[rows] = gone
-        right = np.zeros(width + len(self._base))
-        right[:width] = off
-        right[width:][self._kept] = push[retained]
-        solution = linalg.lu_solve(self._factor, right, check_finite=False)
+        row_values = np.zeros(len(self._all))
+        row_values[rows] = gone
+        right_side = np.zeros(variable_count + len(self._base))
+        right_side[:variable_count] = off
+        right_side[variable_count:][self._kept] = row_values[retained]
+        solution = linalg.lu_solve(self._factor, right_side, check_finite=False)
         if self._columns is not None and self._solved is not None:
             target = np.zeros(self._columns.shape[1])
-            target[: len(joined)] = push[joined]
-            extra = linalg.lu_solve(
+            target[: len(entered)] = row_values[entered]
+            border_solution = linalg.lu_solve(
                 self._corner, target - self._columns.T @ solution, check_finite=False
             )
-            solution = solution - self._solved @ extra
-            push[joined] = extra[: len(joined)]
-        push[retained] = solution[width:][self._kept]
-        return solution[:width], push[rows]
+            solution = solution - self._solved @ border_solution
+            row_values[entered] = border_solution[: len(entered)]
+        row_values[retained] = solution[variable_count:][self._kept]
+        return solution[:variable_count], row_values[rows]
 
 
 def _factorise(matrix: Floats) -> tuple[Floats, Integers]:

@@ -1,6 +1,7 @@
 """Solve a dense inequality-constrained QP repeatedly with a changing linear cost.
 
-Masked problems have no sparsity, which is the worst case for general sparse solvers. This solver
+The problem is ``min y'H'y/2 + c'.y`` subject to ``G'y <= h'``. It is *masked* by a random change of
+variables and has no sparsity, which is the worst case for general sparse solvers. This solver
 prepares ``H'`` and ``G'`` once. It first tries the last active set, whose factorisation it keeps,
 and falls back to a predictor-corrector interior-point method [Mehrotra 1992] whose matrices have
 the dimension of the masked variables. The result is not trusted: :func:`certificate` verifies it.
@@ -27,12 +28,14 @@ CORRECTION_COUNT_MAX = 12
 """The number of active-set updates before the interior-point method is used [masked 4]."""
 
 GOALS = (1e-8, 1e-11)
-"""Residuals at which the interior point's active set is tried."""
+"""The residuals at which the active set of the interior-point iterate is tried."""
 
 STALLED_MAX = 4
+"""The number of iterations without progress after which the interior-point method stops."""
+
 
 WEIGHT_MAX = 1e20
-"""Ceiling of a row's weight in the interior point's matrix."""
+"""The upper bound of a row's weight in the normal equations of the interior-point method."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -51,7 +54,7 @@ class DenseSolution:
 
     @property
     def values(self) -> Floats:
-        """The variables as numbers."""
+        """The variables as floating-point numbers."""
         return np.asarray(self.y * QUANTUM)
 
     @property
@@ -61,7 +64,7 @@ class DenseSolution:
 
 
 def quantised(y: Floats, multipliers: Floats, method: str) -> DenseSolution:
-    """Round to whole multiples of the quantum."""
+    """Round a solution to integer multiples of :data:`QUANTUM`."""
     return DenseSolution(
         y=np.rint(y / QUANTUM).astype(np.int64),
         multipliers=np.rint(np.maximum(multipliers, 0.0) / QUANTUM).astype(np.int64),
@@ -70,40 +73,45 @@ def quantised(y: Floats, multipliers: Floats, method: str) -> DenseSolution:
 
 
 def certificate(problem: MaskedProblem, claim: DenseSolution) -> Certificate:
-    """Recompute from the data how far a claim is from optimal [masked 4].
+    """Recompute the residuals and the duality gap of a solution [masked 4].
 
     Primal violation is measured along each row's unit normal, the other two against the size of
-    the costs. Any fault of shape or sign counts as infinitely far.
+    the costs. A wrong shape or a negative multiplier gives infinite residuals.
     """
-    rows, width = problem.matrix.shape
+    rows, variable_count = problem.matrix.shape
     invalid = Certificate(np.inf, np.inf, np.inf)
-    if claim.y.shape != (width,) or claim.multipliers.shape != (rows,):
+    if claim.y.shape != (variable_count,) or claim.multipliers.shape != (rows,):
         return invalid
     if rows and int(claim.multipliers.min()) < 0:
         return invalid
-    y, force = claim.values, claim.multipliers * QUANTUM
+    y, multipliers = claim.values, claim.multipliers * QUANTUM
     slack = problem.bound - problem.matrix @ y
     primal = float(np.max(-slack / np.maximum(problem.lengths, 1e-12), initial=0.0))
-    curved = problem.quadratic @ y
-    pushed = problem.matrix.T @ force
-    size = max(
-        1.0, *(float(np.max(np.abs(v), initial=0.0)) for v in (problem.linear, curved, pushed))
+    quadratic_gradient = problem.quadratic @ y
+    constraint_gradient = problem.matrix.T @ multipliers
+    gradient_scale = max(
+        1.0,
+        *(
+            float(np.max(np.abs(v), initial=0.0))
+            for v in (problem.linear, quadratic_gradient, constraint_gradient)
+        ),
     )
-    costs = max(
+    cost_scale = max(
         1.0,
         float(np.abs(problem.linear @ y)),
-        float(y @ curved),
-        float(force @ np.abs(problem.bound)),
+        float(y @ quadratic_gradient),
+        float(multipliers @ np.abs(problem.bound)),
     )
+    stationarity = quadratic_gradient + problem.linear + constraint_gradient
     return Certificate(
         primal=primal,
-        dual=float(np.max(np.abs(curved + problem.linear + pushed), initial=0.0)) / size,
-        gap=float(np.abs(force @ slack)) / costs,
+        dual=float(np.max(np.abs(stationarity), initial=0.0)) / gradient_scale,
+        gap=float(np.abs(multipliers @ slack)) / cost_scale,
     )
 
 
 def is_acceptable(residuals: Certificate) -> bool:
-    """Return whether validators accept a claim with this certificate."""
+    """Return whether validators accept a solution with this certificate."""
     return residuals.is_accepted(PRIMAL_MAX, DUAL_MAX, GAP_MAX)
 
 
@@ -127,7 +135,7 @@ class DenseSolver:
 
     @property
     def active(self) -> "np.ndarray[tuple[int], np.dtype[np.int64]] | None":
-        """Rows that the last solution touches, where a factor of them is kept."""
+        """The active rows of the last solution, or None if their KKT system is not factorised."""
         return None if self._active is None else self._active.rows
 
     def has_rows_of(self, problem: MaskedProblem) -> bool:
@@ -140,24 +148,24 @@ class DenseSolver:
         )
 
     def begin(self, rows: "np.ndarray[tuple[int], np.dtype[np.int64]]") -> None:
-        """Try these active rows first: those of a problem with the same rows, other costs."""
+        """Start from the active set of a problem with the same constraints and other costs."""
         self._prepare(rows)
 
     def solve(self, linear: Floats) -> DenseSolution:
-        """Return the best point found for a new c', warm where possible."""
+        """Solve for a new c', starting from the last active set if there is one."""
         if self._active is not None:
             solution = self._correct(linear)
             if solution is not None:
                 return solution
-        inner = self._interior(linear)
-        y, force = next(inner)
-        for better in inner:
-            y, force = better
-            self._prepare(np.flatnonzero(force > self._bound - self._rows @ y))
+        iterates = self._interior(linear)
+        y, multipliers = next(iterates)
+        for iterate in iterates:
+            y, multipliers = iterate
+            self._prepare(np.flatnonzero(multipliers > self._bound - self._rows @ y))
             solution = self._correct(linear)
             if solution is not None:
                 return solution
-        solution = self._round_solution(y, force, "interior point")
+        solution = self._round_solution(y, multipliers, "interior point")
         if is_acceptable(certificate(replace(self._problem, linear=linear), solution)):
             return solution
         return self._general(linear)
@@ -182,19 +190,19 @@ class DenseSolver:
         return quantised(y, force / self._length, method)
 
     def _is_good(self, linear: Floats, y: Floats, force: Floats) -> bool:
-        size = max(1.0, float(np.max(np.abs(linear), initial=0.0)))
+        gradient_scale = max(1.0, float(np.max(np.abs(linear), initial=0.0)))
         residual = self._problem.quadratic @ y + linear + self._rows.T @ force
         slack = self._bound - self._rows @ y
         return bool(
             slack.min(initial=0.0) >= -1e-9
-            and force.min(initial=0.0) >= -1e-9 * size
-            and float(np.max(np.abs(residual), initial=0.0)) <= 1e-9 * size
+            and force.min(initial=0.0) >= -1e-9 * gradient_scale
+            and float(np.max(np.abs(residual), initial=0.0)) <= 1e-9 * gradient_scale
         )
 
     def _prepare(self, rows: "np.ndarray[tuple[int], np.dtype[np.int64]]") -> None:
         """Factor the conditions of optimality on an active set."""
-        width, count = len(self._problem.linear), len(rows)
-        is_regular = count <= 2 * width if self._is_curved else count == width
+        variable_count, count = len(self._problem.linear), len(rows)
+        is_regular = count <= 2 * variable_count if self._is_curved else count == variable_count
         if not is_regular:  # a linear program with many optima has no active set to solve on
             self._active = None
             return
@@ -214,61 +222,79 @@ class DenseSolver:
             active = self._active
             if active is None:
                 return None
-            y, force = active.solve(linear, self._bound)
-            if self._is_good(linear, y, force):
-                return self._round_solution(y, force, "active set")
+            y, multipliers = active.solve(linear, self._bound)
+            if self._is_good(linear, y, multipliers):
+                return self._round_solution(y, multipliers, "active set")
             slack = self._bound - self._rows @ y
-            is_in = np.zeros(len(force), dtype=bool)
-            is_in[active.rows] = force[active.rows] > 0.0
-            is_in |= slack < -1e-10
-            rows = np.flatnonzero(is_in)
+            is_active = np.zeros(len(multipliers), dtype=bool)
+            is_active[active.rows] = multipliers[active.rows] > 0.0
+            is_active |= slack < -1e-10
+            rows = np.flatnonzero(is_active)
             if np.array_equal(rows, active.rows):
                 return None
             self._prepare(rows)
         return None
 
     def _interior(self, linear: Floats) -> Iterator[tuple[Floats, Floats]]:
-        """Take predictor-corrector steps; yield the start, then each point that reached a goal."""
+        """Take predictor-corrector steps; yield the start and the iterates for crossover."""
         quadratic, rows, bound = self._problem.quadratic, self._folded, self._bound
-        cost = max(1.0, float(np.max(np.abs(linear), initial=0.0)))
-        y = _cholesky(quadratic / cost + rows.gram(np.ones(len(bound)))).solve(
-            rows.pull(bound - 1.0) - linear / cost
+        cost_scale = max(1.0, float(np.max(np.abs(linear), initial=0.0)))
+        y = _cholesky(quadratic / cost_scale + rows.gram(np.ones(len(bound)))).solve(
+            rows.pull(bound - 1.0) - linear / cost_scale
         )
         slack = bound - rows.values(y)
         slack = np.maximum(slack, 1e-2 * max(1e-3, float(np.max(np.abs(slack), initial=0.0))))
-        force = np.full(len(bound), 0.1 * cost)
-        best: tuple[float, Floats, Floats] = (np.inf, y, force)
-        best_residual, goals, stalled = np.inf, list(GOALS), 0
-        yield y, force
+        multipliers = np.full(len(bound), 0.1 * cost_scale)
+        best: tuple[float, Floats, Floats] = (np.inf, y, multipliers)
+        best_residual, thresholds, stalled = np.inf, list(GOALS), 0
+        yield y, multipliers
         for _ in range(ITERATION_COUNT_MAX):
-            off = quadratic @ y + linear + rows.pull(force)
-            gone = rows.values(y) + slack - bound
+            dual_residual = quadratic @ y + linear + rows.pull(multipliers)
+            primal_residual = rows.values(y) + slack - bound
             worst = max(
-                float(np.max(np.abs(off), initial=0.0)) / cost,
-                float(np.max(np.abs(gone), initial=0.0)),
-                float(slack @ force) / cost,
+                float(np.max(np.abs(dual_residual), initial=0.0)) / cost_scale,
+                float(np.max(np.abs(primal_residual), initial=0.0)),
+                float(slack @ multipliers) / cost_scale,
             )
             stalled = 0 if worst < 0.9 * best[0] or best[0] > 1e-7 else stalled + 1
             if worst < best[0]:
-                best = (worst, y, force)
-            if worst <= goals[0]:
+                best = (worst, y, multipliers)
+            if worst <= thresholds[0]:
                 best_residual = worst
-                yield y, force
-                goals = [goal for goal in goals if goal < worst]
-            if not goals or stalled == STALLED_MAX:
+                yield y, multipliers
+                thresholds = [threshold for threshold in thresholds if threshold < worst]
+            if not thresholds or stalled == STALLED_MAX:
                 break
-            weight = np.minimum(force / np.maximum(slack, 1e-200), WEIGHT_MAX)
+            weight = np.minimum(multipliers / np.maximum(slack, 1e-200), WEIGHT_MAX)
             factor = _cholesky(quadratic + rows.gram(weight))
-            mean = float(slack @ force) / max(1, len(bound))
-            step = _step(factor, rows, off, gone, slack, force, slack * force)
-            reach = min(_reach(slack, step[1], 1.0), _reach(force, step[2], 1.0))
-            after = float((slack + reach * step[1]) @ (force + reach * step[2])) / len(bound)
-            centre = (after / mean) ** 3 * mean
-            aim = slack * force + step[1] * step[2] - centre
-            step = _step(factor, rows, off, gone, slack, force, aim)
-            reach = min(_reach(slack, step[1], 0.995), _reach(force, step[2], 0.995))
-            y = y + reach * step[0]
-            slack, force = slack + reach * step[1], force + reach * step[2]
+            complementarity = float(slack @ multipliers) / max(1, len(bound))
+            step = _step(
+                factor,
+                rows,
+                dual_residual,
+                primal_residual,
+                slack,
+                multipliers,
+                slack * multipliers,
+            )
+            step_length = min(_reach(slack, step[1], 1.0), _reach(multipliers, step[2], 1.0))
+            affine_complementarity = float(
+                (slack + step_length * step[1]) @ (multipliers + step_length * step[2])
+            ) / len(bound)
+            centring = (affine_complementarity / complementarity) ** 3 * complementarity
+            complementarity_residual = slack * multipliers + step[1] * step[2] - centring
+            step = _step(
+                factor,
+                rows,
+                dual_residual,
+                primal_residual,
+                slack,
+                multipliers,
+                complementarity_residual,
+            )
+            step_length = min(_reach(slack, step[1], 0.995), _reach(multipliers, step[2], 0.995))
+            y = y + step_length * step[0]
+            slack, multipliers = slack + step_length * step[1], multipliers + step_length * step[2]
         if best[0] < best_residual:
             yield best[1], best[2]
 
@@ -319,13 +345,13 @@ class _Factor:
 
 def _cholesky(matrix: Floats) -> _Factor:
     """Factor a positive definite matrix, with regularisation if that fails."""
-    lift = 1e-14 * float(np.trace(matrix)) / max(1, len(matrix))
+    regularisation = 1e-14 * float(np.trace(matrix)) / max(1, len(matrix))
     for _ in range(8):
         try:
-            return _Factor(matrix + lift * np.eye(len(matrix)))
+            return _Factor(matrix + regularisation * np.eye(len(matrix)))
         except linalg.LinAlgError:
-            lift *= 100.0
-    return _Factor(np.diag(np.diag(matrix)) + lift * np.eye(len(matrix)))
+            regularisation *= 100.0
+    return _Factor(np.diag(np.diag(matrix)) + regularisation * np.eye(len(matrix)))
 
 
 def _step(
@@ -337,13 +363,13 @@ def _step(
     force: Floats,
     aim: Floats,
 ) -> tuple[Floats, Floats, Floats]:
-    move = factor.solve(-off - rows.pull((force * gone - aim) / slack))
-    change = -gone - rows.values(move)
-    return move, change, -(aim + force * change) / slack
+    variable_step = factor.solve(-off - rows.pull((force * gone - aim) / slack))
+    slack_step = -gone - rows.values(variable_step)
+    return variable_step, slack_step, -(aim + force * slack_step) / slack
 
 
 def _reach(values: Floats, step: Floats, share: float) -> float:
-    is_down = step < 0.0
-    if not is_down.any():
+    is_decreasing = step < 0.0
+    if not is_decreasing.any():
         return 1.0
-    return min(1.0, share * float(np.min(-values[is_down] / step[is_down])))
+    return min(1.0, share * float(np.min(-values[is_decreasing] / step[is_decreasing])))

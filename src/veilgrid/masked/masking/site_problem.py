@@ -2,7 +2,7 @@
 
 The variables are the site's setpoints, followed by its active net demand and, if there are limits,
 its reactive net demand. The power balance links them. The net demands are the coupling variables,
-and only their recovery rows leave the edge device [masked 2].
+and the site discloses only the rows of its mask that recover them [masked 2].
 """
 
 from dataclasses import dataclass, field, replace
@@ -22,7 +22,7 @@ class SiteForm:
     Attributes
     ----------
     problem
-        With the penalty on net demand; its linear cost is that of the devices alone.
+        The problem with the penalty on net demand. Its linear cost is that of the devices alone.
     cheapest : (variable, variable)
         The quadratic cost without penalty.
     penalty_p, penalty_q : >= 0
@@ -38,9 +38,9 @@ class SiteForm:
     own_count: int
 
     def scaled(self, scale: float) -> "SiteForm":
-        """Return the same bid with all penalties multiplied by a number > 0."""
-        whole = self.problem.quadratic
-        quadratic = sparse.csr_matrix(whole + (scale - 1.0) * (whole - self.cheapest))
+        """Return the same problem with all penalties multiplied by a number > 0."""
+        penalised = self.problem.quadratic
+        quadratic = sparse.csr_matrix(penalised + (scale - 1.0) * (penalised - self.cheapest))
         return replace(
             self,
             problem=replace(self.problem, quadratic=quadratic),
@@ -72,14 +72,14 @@ class SiteForm:
         *,
         is_cheapest: bool = False,
     ) -> Floats:
-        """Return the linear cost of one offer, (variable,); prices and targets (interval,)."""
-        pull = 0.0 if is_cheapest else 1.0
+        """Return the linear cost (variable,) for prices and targets (interval,)."""
+        penalty_weight = 0.0 if is_cheapest else 1.0
         parts = [
             self.problem.linear[: self.own_count],
-            price_p - pull * self.penalty_p * target_p,
+            price_p - penalty_weight * self.penalty_p * target_p,
         ]
         if self.has_reactive:
-            parts.append(price_q - pull * self.penalty_q * target_q)
+            parts.append(price_q - penalty_weight * self.penalty_q * target_q)
         return np.concatenate(parts)
 
 
@@ -93,27 +93,31 @@ def site_form(site: Site, penalty_p: float, penalty_q: float = 0.0) -> SiteForm:
     penalty_p, penalty_q : >= 0, currency per per-unit squared and interval
         Without limits ``penalty_q`` is zero and reactive demand is left out.
     """
-    setpoint_count, count = len(site.linear), site.interval_count
-    flows = 2 if penalty_q > 0.0 else 1
-    wide = setpoint_count + flows * count
-    is_equal = site.row_lower == site.row_upper
+    setpoint_count, interval_count = len(site.linear), site.interval_count
+    flow_count = 2 if penalty_q > 0.0 else 1
+    variable_count = setpoint_count + flow_count * interval_count
+    is_equality = site.row_lower == site.row_upper
     rows = site.matrix.tocsr()
-    identity = sparse.identity(flows * count, format="csr")
-    injects = [site.inject_p, site.inject_q][:flows]
+    identity = sparse.identity(flow_count * interval_count, format="csr")
+    injects = [site.inject_p, site.inject_q][:flow_count]
     balance = sparse.hstack([sparse.vstack(injects), identity])
-    loads = [site.load_p, site.load_q][:flows]
-    costs = np.concatenate([site.quadratic, np.zeros(flows * count)])
-    pulls = [np.full(count, penalty) for penalty in (penalty_p, penalty_q)[:flows]]
-    matrix, bound = one_sided(site, ~is_equal, wide)
+    loads = [site.load_p, site.load_q][:flow_count]
+    costs = np.concatenate([site.quadratic, np.zeros(flow_count * interval_count)])
+    penalty_diagonals = [
+        np.full(interval_count, penalty) for penalty in (penalty_p, penalty_q)[:flow_count]
+    ]
+    matrix, bound = one_sided(site, ~is_equality, variable_count)
     return SiteForm(
         site=site,
         problem=StandardForm(
             quadratic=sparse.diags(
-                costs + np.concatenate([np.zeros(setpoint_count), *pulls]), format="csr"
+                costs + np.concatenate([np.zeros(setpoint_count), *penalty_diagonals]), format="csr"
             ),
-            linear=np.concatenate([site.linear, np.zeros(flows * count)]),
-            equal=sparse.csr_matrix(sparse.vstack([pad_columns(rows[is_equal], wide), balance])),
-            equal_to=np.concatenate([site.row_lower[is_equal], *loads]),
+            linear=np.concatenate([site.linear, np.zeros(flow_count * interval_count)]),
+            equal=sparse.csr_matrix(
+                sparse.vstack([pad_columns(rows[is_equality], variable_count), balance])
+            ),
+            equal_to=np.concatenate([site.row_lower[is_equality], *loads]),
             matrix=matrix,
             bound=bound,
         ),
@@ -125,18 +129,18 @@ def site_form(site: Site, penalty_p: float, penalty_q: float = 0.0) -> SiteForm:
 
 
 def pad_columns(rows: sparse.csr_matrix, wide: int) -> sparse.csr_matrix:
-    """Return rows over more variables, zero in those that are new."""
+    """Append zero columns to a matrix, up to the given number of variables."""
     return sparse.csr_matrix((rows.data, rows.indices, rows.indptr), shape=(rows.shape[0], wide))
 
 
 def one_sided(site: Site, is_row: "np.ndarray", wide: int) -> tuple[sparse.csr_matrix, Floats]:
     """Return all bounds and inequality rows as ``G x <= h``: lower bounds, upper bounds, rows."""
-    unit = sparse.identity(len(site.linear), format="csr")
+    identity = sparse.identity(len(site.linear), format="csr")
     rows = site.matrix.tocsr()[is_row]
     parts, bounds = [], []
     for matrix, bound in (
-        (-unit, -site.lower),
-        (unit, site.upper),
+        (-identity, -site.lower),
+        (identity, site.upper),
         (-rows, -site.row_lower[is_row]),
         (rows, site.row_upper[is_row]),
     ):

@@ -2,8 +2,8 @@
 
 ``N`` spans the null space of the equality rows, ``R`` is a random invertible matrix, ``x0`` a
 random solution of the equality rows. A worker gets ``H', c', G', h'`` and never ``N R`` or ``x0``.
-What it learns all the same is measured by :mod:`veilgrid.study.leakage.unmasking`: for any choice
-of the three, ``h' - G'y = h - Gx``, so every row still publishes its slack [privacy 4].
+What it can still learn is measured by :mod:`veilgrid.study.leakage.unmasking`: for any choice
+of the three, ``h' - G'y = h - Gx``, so every constraint reveals its slack [privacy 4].
 """
 
 import hashlib
@@ -55,7 +55,7 @@ class StandardForm:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class MaskOptions:
-    """Masking options beyond the transformation of the source paper.
+    """Masking options beyond the transformation of [Sun 2024].
 
     Attributes
     ----------
@@ -118,12 +118,12 @@ class MaskedProblem:
 
     @cached_property
     def octets(self) -> bytes:
-        """H', G', h' as they are stored beside the ledger, little-endian doubles."""
+        """H', G', h' as little-endian doubles, in which form they are sent off the ledger."""
         return b"".join(octets_of(part) for part in (self.quadratic, self.matrix, self.bound))
 
     @cached_property
     def digest(self) -> bytes:
-        """The SHA-256 of the shape and :attr:`octets`, which is constant across iterations."""
+        """The SHA-256 of the shape and :attr:`encoded`, which is constant across iterations."""
         shape = b"%d %d " % self.matrix.shape
         return hashlib.sha256(b"masked problem 1 " + shape + self.octets).digest()
 
@@ -152,7 +152,7 @@ class RecoveryRows:
 
     @property
     def digest(self) -> bytes:
-        """SHA-256, by which rows are registered."""
+        """The SHA-256 digest by which the rows are registered."""
         return hashlib.sha256(
             b"recovery rows 1 " + octets_of(self.matrix) + octets_of(self.offset)
         ).digest()
@@ -172,7 +172,7 @@ class Mask:
     rows
         How the published rows follow from the true ones: (published row, true row), non-negative.
     margin : (published row,), >= 0
-        Added to decoys' bounds.
+        The slack that is added to the bounds of decoys, which are redundant constraints.
     """
 
     def __init__(
@@ -226,7 +226,7 @@ class Mask:
         return RecoveryRows(matrix=basis[variables].copy(), offset=origin[variables].copy())
 
     def true_rows(self) -> dict[int, int]:
-        """Return for each published row that is no decoy the true row behind it; for audits."""
+        """Map each published row that is not a decoy to its original row, for audits."""
         rows = self._rows
         ends = rows.indptr
         return {
@@ -236,8 +236,8 @@ class Mask:
         }
 
     def _open(self) -> tuple[Floats, Floats]:
-        keeper = "own edge device"
-        return self._basis.reveal_to(keeper), self._origin.reveal_to(keeper)
+        recipient = "own edge device"
+        return self._basis.reveal_to(recipient), self._origin.reveal_to(recipient)
 
 
 def null_space(equal: sparse.csr_matrix) -> tuple[Floats, Floats]:
@@ -245,10 +245,10 @@ def null_space(equal: sparse.csr_matrix) -> tuple[Floats, Floats]:
     rows, width = equal.shape
     if rows == 0:
         return np.eye(width), np.zeros((width, 0))
-    full, upper, _ = linalg.qr(equal.T.toarray(), pivoting=True)
-    size = np.abs(np.diag(upper))
-    rank = int(np.sum(size > 1e-11 * size[0])) if len(size) and size[0] > 0.0 else 0
-    return full[:, rank:], full[:, :rank]
+    orthogonal, triangular, _ = linalg.qr(equal.T.toarray(), pivoting=True)
+    pivots = np.abs(np.diag(triangular))
+    rank = int(np.sum(pivots > 1e-11 * pivots[0])) if len(pivots) and pivots[0] > 0.0 else 0
+    return orthogonal[:, rank:], orthogonal[:, :rank]
 
 
 def draw_mask(
@@ -263,21 +263,21 @@ def draw_mask(
     randomness
         The source of the key.
     options
-        The measures beyond the source paper's transformation.
+        The measures beyond the transformation of [Sun 2024].
     """
-    free, fixed = null_space(problem.equal)
-    width = free.shape[1]
-    basis = free @ _invertible(width, options.condition, randomness)
+    null_basis, row_basis = null_space(problem.equal)
+    width = null_basis.shape[1]
+    basis = null_basis @ _invertible(width, options.condition, randomness)
     # The least-norm solution lies in the row space, and the equations are few within it.
-    within = problem.equal @ fixed
-    short = (
-        linalg.lstsq(within, problem.equal_to, lapack_driver="gelsy")[0]
-        if width < len(free)
+    reduced_equalities = problem.equal @ row_basis
+    coefficients = (
+        linalg.lstsq(reduced_equalities, problem.equal_to, lapack_driver="gelsy")[0]
+        if width < len(null_basis)
         else np.zeros(0)
     )
-    origin = fixed @ short
-    size = float(np.sqrt(np.mean(problem.bound**2))) if len(problem.bound) else 1.0
-    origin = origin + free @ (_normal(randomness, (width,)) * max(size, 1e-6))
+    origin = row_basis @ coefficients
+    bound_scale = float(np.sqrt(np.mean(problem.bound**2))) if len(problem.bound) else 1.0
+    origin = origin + null_basis @ (_normal(randomness, (width,)) * max(bound_scale, 1e-6))
     rows, margin = _published_rows(problem, randomness, options)
     return Mask(problem, basis, origin, rows, margin)
 
@@ -296,8 +296,8 @@ def _invertible(width: int, condition: float, randomness: Randomness) -> Floats:
     """Sample R with singular values from 1/sqrt(condition) to sqrt(condition)."""
     left, _ = np.linalg.qr(_normal(randomness, (width, width)))
     right, _ = np.linalg.qr(_normal(randomness, (width, width)))
-    sizes = condition ** (np.linspace(-0.5, 0.5, width) if width > 1 else np.zeros(width))
-    return np.asarray((left * sizes) @ right)
+    singular_values = condition ** (np.linspace(-0.5, 0.5, width) if width > 1 else np.zeros(width))
+    return np.asarray((left * singular_values) @ right)
 
 
 def _published_rows(
@@ -332,16 +332,18 @@ def _decoys(
     opposite = opposite_rows(problem.matrix)
     paired = np.flatnonzero(opposite >= 0)
     count = problem.matrix.shape[0]
-    pool = paired if len(paired) else np.arange(count)
-    members = (_uniform(randomness, (pairs, 3)) * len(pool)).astype(np.int64)
+    candidates = paired if len(paired) else np.arange(count)
+    picks = (_uniform(randomness, (pairs, 3)) * len(candidates)).astype(np.int64)
     weight = 0.2 + _uniform(randomness, (pairs, 3))
     index = np.repeat(np.arange(pairs), 3)
-    decoys = sparse.csr_matrix((weight.ravel(), (index, pool[members].ravel())), (pairs, count))
-    other = pool if not len(paired) else opposite[pool]
-    two = sparse.csr_matrix((weight.ravel(), (index, other[members].ravel())), (pairs, count))
-    both = sparse.csr_matrix(sparse.vstack([decoys, two]))
-    size = float(np.median(np.abs(problem.bound))) or 1.0
-    return both, size * (0.05 + 0.3 * _uniform(randomness, (2 * pairs,)))
+    decoys = sparse.csr_matrix((weight.ravel(), (index, candidates[picks].ravel())), (pairs, count))
+    partner = candidates if not len(paired) else opposite[candidates]
+    opposite_decoys = sparse.csr_matrix(
+        (weight.ravel(), (index, partner[picks].ravel())), (pairs, count)
+    )
+    decoy_pairs = sparse.csr_matrix(sparse.vstack([decoys, opposite_decoys]))
+    bound_scale = float(np.median(np.abs(problem.bound))) or 1.0
+    return decoy_pairs, bound_scale * (0.05 + 0.3 * _uniform(randomness, (2 * pairs,)))
 
 
 def opposite_rows(matrix: sparse.csr_matrix) -> "np.ndarray[tuple[int], np.dtype[np.int64]]":
@@ -352,10 +354,10 @@ def opposite_rows(matrix: sparse.csr_matrix) -> "np.ndarray[tuple[int], np.dtype
     partners = np.full(rows.shape[0], -1, dtype=np.int64)
     for row in range(rows.shape[0]):
         part = slice(rows.indptr[row], rows.indptr[row + 1])
-        where, values = rows.indices[part].tobytes(), rows.data[part]
-        partner = seen.pop((where, (-values).tobytes()), None)
+        columns, values = rows.indices[part].tobytes(), rows.data[part]
+        partner = seen.pop((columns, (-values).tobytes()), None)
         if partner is None:
-            seen[where, values.tobytes()] = row
+            seen[columns, values.tobytes()] = row
         else:
             partners[row], partners[partner] = partner, row
     return partners
@@ -382,18 +384,18 @@ def opposite_unit_rows(
     """
     score = unit @ np.cos(np.arange(unit.shape[1]) * 1.37 + 0.3)
     order = np.argsort(np.abs(score), kind="stable")
-    near = score[order]
-    first, second, free = [], [], np.ones(len(unit), dtype=bool)
+    sorted_scores = score[order]
+    first, second, is_unpaired = [], [], np.ones(len(unit), dtype=bool)
     for position, row in enumerate(order):
-        if not free[row]:
+        if not is_unpaired[row]:
             continue
         for ahead in range(position + 1, min(position + 12, len(order))):
-            other = order[ahead]
-            if abs(abs(near[ahead]) - abs(near[position])) > 1e-7:
+            partner = order[ahead]
+            if abs(abs(sorted_scores[ahead]) - abs(sorted_scores[position])) > 1e-7:
                 break
-            if free[other] and np.linalg.norm(unit[row] + unit[other]) <= tolerance:
-                first.append(min(int(row), int(other)))
-                second.append(max(int(row), int(other)))
-                free[[row, other]] = False
+            if is_unpaired[partner] and np.linalg.norm(unit[row] + unit[partner]) <= tolerance:
+                first.append(min(int(row), int(partner)))
+                second.append(max(int(row), int(partner)))
+                is_unpaired[[row, partner]] = False
                 break
     return np.array(first, dtype=np.int64), np.array(second, dtype=np.int64)

@@ -1,1 +1,1 @@
-"""Variants that exist for comparison with the published scheme."""
+"""Schemes for comparison: the masked consensus ADMM of [Sun 2024], and plaintext ledgers."""

@@ -1,4 +1,4 @@
-"""A site's subproblem of the paper's consensus ADMM in standard form, ready to be masked.
+"""A site's subproblem of consensus ADMM [Sun 2024] in standard form, ready to be masked.
 
 The variables are the site's setpoints, its copies of the flow from its parent and of the parent's
 squared voltage, its own squared voltage, and the total flow to its children. The edge device splits
@@ -24,9 +24,9 @@ class JunctionForm:
     Attributes
     ----------
     problem
-        Its linear cost is that of the devices alone.
+        The standard form, whose linear cost is that of the devices only.
     junction
-        Public constants, site axis of one.
+        The public penalties, impedances and limits of this site.
     charging
         Reactive injection of line charging, per-unit.
     own_count
@@ -45,27 +45,27 @@ class JunctionForm:
         return slice(self.own_count, self.problem.equal.shape[1])
 
     def linear(self, targets: Targets) -> Floats:
-        """Return the linear cost, (variable,), for targets with a site axis of one."""
+        """Return the linear cost, (variable,), for the targets of this one site."""
         junction = self.junction
-        pulls = [
+        weighted_targets = [
             junction.penalty[0, :, np.newaxis] * targets.own[0],
             junction.voltage_penalty[0] * targets.voltage,
         ]
         if junction.slack.any():
-            pulls.append(targets.outflow[0] / junction.slack[0][:, np.newaxis])
-        pulled = np.concatenate([pull.ravel() for pull in pulls])
-        return np.concatenate([self.problem.linear[: self.own_count], -pulled])
+            weighted_targets.append(targets.outflow[0] / junction.slack[0][:, np.newaxis])
+        copy_costs = np.concatenate([target.ravel() for target in weighted_targets])
+        return np.concatenate([self.problem.linear[: self.own_count], -copy_costs])
 
     def answer(self, x: Floats, targets: Targets) -> tuple[Floats, LocalSolution]:
         """Split a solution into set-points, inside their bounds, and copies."""
-        site, junction, count = self.site, self.junction, self.site.interval_count
-        unclipped, copies = x[: self.own_count], x[self.own_count :].reshape(-1, count)
+        site, junction, interval_count = self.site, self.junction, self.site.interval_count
+        unclipped, copies = x[: self.own_count], x[self.own_count :].reshape(-1, interval_count)
         setpoints = np.clip(unclipped, site.lower, site.upper)
         if junction.slack.any():
             price = (targets.outflow[0] - copies[4:]) / junction.slack[0][:, np.newaxis]
         else:
-            off = junction.penalty[0, :, np.newaxis] * (copies[:3] - targets.own[0])
-            price = off[:2] + np.outer(junction.impedance[0], off[2])
+            gradient = junction.penalty[0, :, np.newaxis] * (copies[:3] - targets.own[0])
+            price = gradient[:2] + np.outer(junction.impedance[0], gradient[2])
         demand = np.stack([site.demand_p(unclipped), site.demand_q(unclipped) - self.charging])
         parts = (copies[:3], copies[3], price, demand)
         return setpoints, LocalSolution(*(part[np.newaxis] for part in parts))
@@ -79,40 +79,40 @@ def junction_form(site: Site, junction: Junctions, charging: float) -> JunctionF
     site
         The site's data.
     junction
-        Public constants, site axis of one; not of the substation.
+        The public penalties, impedances and limits of this site, which is not the substation.
     charging
         Reactive injection of line charging, per-unit.
     """
-    setpoint_count, count = len(site.linear), site.interval_count
+    setpoint_count, interval_count = len(site.linear), site.interval_count
     is_leaf = not bool(junction.slack.any())
-    copies = 4 if is_leaf else 6
-    wide = setpoint_count + copies * count
-    identity, rows = sparse.identity(count, format="csr"), site.matrix.tocsr()
-    is_equal = site.row_lower == site.row_upper
+    copy_count = 4 if is_leaf else 6
+    variable_count = setpoint_count + copy_count * interval_count
+    identity, rows = sparse.identity(interval_count, format="csr"), site.matrix.tocsr()
+    is_equality = site.row_lower == site.row_upper
     weights = [*junction.penalty[0], junction.voltage_penalty[0]]
     if not is_leaf:
         weights += list(1.0 / junction.slack[0])
-    matrix, bound = one_sided(site, ~is_equal, wide)
-    limits, limits_to = _limits(junction, setpoint_count, copies, identity)
-    load = [site.load_p, site.load_q - charging, np.zeros(count)]
+    matrix, bound = one_sided(site, ~is_equality, variable_count)
+    limits, limit_bounds = _limits(junction, setpoint_count, copy_count, identity)
+    load = [site.load_p, site.load_q - charging, np.zeros(interval_count)]
     return JunctionForm(
         site=site,
         problem=StandardForm(
             quadratic=sparse.diags(
-                np.concatenate([site.quadratic, np.repeat(weights, count)]), format="csr"
+                np.concatenate([site.quadratic, np.repeat(weights, interval_count)]), format="csr"
             ),
-            linear=np.concatenate([site.linear, np.zeros(copies * count)]),
+            linear=np.concatenate([site.linear, np.zeros(copy_count * interval_count)]),
             equal=sparse.csr_matrix(
                 sparse.vstack(
                     [
-                        pad_columns(rows[is_equal], wide),
-                        *_balances(site, junction, copies, identity),
+                        pad_columns(rows[is_equality], variable_count),
+                        *_balances(site, junction, copy_count, identity),
                     ]
                 )
             ),
-            equal_to=np.concatenate([site.row_lower[is_equal], *load]),
+            equal_to=np.concatenate([site.row_lower[is_equality], *load]),
             matrix=sparse.csr_matrix(sparse.vstack([matrix, limits])),
-            bound=np.concatenate([bound, limits_to]),
+            bound=np.concatenate([bound, limit_bounds]),
         ),
         junction=junction,
         charging=charging,
@@ -124,17 +124,24 @@ def _balances(
     site: Site, junction: Junctions, copies: int, identity: sparse.csr_matrix
 ) -> list[sparse.csr_matrix]:
     """Return rows: balance of P and Q, and the voltage drop of the branch from the parent."""
-    none = sparse.csr_matrix(identity.shape)
-    nothing = sparse.csr_matrix((identity.shape[0], len(site.linear)))
+    zero_block = sparse.csr_matrix(identity.shape)
+    zero_injection = sparse.csr_matrix((identity.shape[0], len(site.linear)))
     resistance, reactance = float(junction.resistance[0]), float(junction.reactance[0])
-    p, q = [identity, none, none, none], [none, identity, none, none]
+    p, q = (
+        [identity, zero_block, zero_block, zero_block],
+        [zero_block, identity, zero_block, zero_block],
+    )
     drop = [-resistance * identity, -reactance * identity, identity, -identity]
     if copies == 6:
-        p, q, drop = [*p, -identity, none], [*q, none, -identity], [*drop, none, none]
+        p, q, drop = (
+            [*p, -identity, zero_block],
+            [*q, zero_block, -identity],
+            [*drop, zero_block, zero_block],
+        )
     return [
         sparse.csr_matrix(sparse.hstack([site.inject_p, *p])),
         sparse.csr_matrix(sparse.hstack([site.inject_q, *q])),
-        sparse.csr_matrix(sparse.hstack([nothing, *drop])),
+        sparse.csr_matrix(sparse.hstack([zero_injection, *drop])),
     ]
 
 
@@ -142,22 +149,25 @@ def _limits(
     junction: Junctions, setpoint_count: int, copies: int, identity: sparse.csr_matrix
 ) -> tuple[sparse.csr_matrix, Floats]:
     """Return the site's voltage limits and the rating of its branch as rows."""
-    count = identity.shape[0]
-    parts, bounds = [sparse.csr_matrix((0, setpoint_count + copies * count))], [np.zeros(0)]
+    interval_count = identity.shape[0]
+    parts, bounds = (
+        [sparse.csr_matrix((0, setpoint_count + copies * interval_count))],
+        [np.zeros(0)],
+    )
 
     def add(coefficients: Floats, bound: float) -> None:
-        """Add one row an interval over the first four copies."""
+        """Add one row per interval over the first four copies."""
         weights = np.concatenate([coefficients, np.zeros(copies - 4)])[np.newaxis]
         row = sparse.kron(sparse.csr_matrix(weights), identity)
-        parts.append(sparse.hstack([sparse.csr_matrix((count, setpoint_count)), row]))
-        bounds.append(np.full(count, bound))
+        parts.append(sparse.hstack([sparse.csr_matrix((interval_count, setpoint_count)), row]))
+        bounds.append(np.full(interval_count, bound))
 
     if np.isfinite(junction.squared_min):
         add(np.array([0.0, 0.0, 0.0, -1.0]), -junction.squared_min)
     if np.isfinite(junction.squared_max):
         add(np.array([0.0, 0.0, 0.0, 1.0]), junction.squared_max)
-    reach = float(junction.reach[0])
-    if np.isfinite(reach):
+    apothem = float(junction.reach[0])
+    if np.isfinite(apothem):
         for side in polygon():
-            add(np.array([*side, 0.0, 0.0]), reach)
+            add(np.array([*side, 0.0, 0.0]), apothem)
     return sparse.csr_matrix(sparse.vstack(parts)), np.concatenate(bounds)

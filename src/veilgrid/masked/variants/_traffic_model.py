@@ -3,7 +3,7 @@
 from dataclasses import dataclass
 
 ORDERING_OCTETS = 168
-"""View, sequence, digest, sender and signature of one ordering message."""
+"""The size of the view, sequence number, digest, sender and signature of one ordering message."""
 
 
 @dataclass
@@ -20,7 +20,7 @@ class Traffic:
         self.octets += size * receivers
 
     def order(self, size: int) -> None:
-        """Count one request to the ledger and its share of agreement on a batch's digest."""
+        """Count one request to the ledger, which reaches every validator."""
         self.send(size, self.validators)
 
     def batch(self) -> None:

@@ -1,8 +1,9 @@
-"""Workers and validators for the paper's variant, called sequentially [masked 3.2].
+"""Workers and validators for the consensus ADMM of [Sun 2024], called in sequence [masked 3.2].
 
-This variant has no operator that computes c' or states prices, so the state machines of a masked
-day could not check its steps. Tasks are solved, verified and recorded by the same rules, one after
-another.
+A *task* is one site's masked problem in one iteration, and the ledger records each iteration as one
+*step*. This variant has no operator that computes the linear costs or states prices, so the state
+machines of a masked day could not check its steps. Tasks are solved, verified and recorded by the
+same rules, one after another.
 """
 
 import hashlib
@@ -68,13 +69,13 @@ def _digest(payload: bytes) -> bytes:
 
 
 class SolverPool:
-    """Workers with their factors and keys, and the validators.
+    """Workers with their factorisations and keys, and the validators.
 
     Parameters
     ----------
     worker_count : >= 1
     fault_max : >= 0
-        f of ``3f + 1`` validators.
+        The number f of Byzantine faults that the ``3f + 1`` validators tolerate.
     randomness
         The source of the workers' keys.
     pool
@@ -116,7 +117,7 @@ class SolverPool:
         return 1 + len(self.council.names)
 
     def open(self, bids: Mapping[int, bytes]) -> None:
-        """Open the day on its ledger, once. Sites without tasks bid their declarations.
+        """Open the day on its ledger, once. Sites without tasks bid the digest of their loads.
 
         Parameters
         ----------
@@ -127,42 +128,47 @@ class SolverPool:
             return
         bids_by_name = {}
         for index, site in enumerate(self._day.sites):
-            declared = b"declared 1 " + site.load_p.tobytes() + site.load_q.tobytes()
-            bids_by_name[self._names[index]] = bids.get(index) or hashlib.sha256(declared).digest()
-        rigid = [name for index, name in enumerate(self._names) if index not in bids]
+            declaration = b"declared 1 " + site.load_p.tobytes() + site.load_q.tobytes()
+            bids_by_name[self._names[index]] = (
+                bids.get(index) or hashlib.sha256(declaration).digest()
+            )
+        inflexible = [name for index, name in enumerate(self._names) if index not in bids]
         signers = {name: worker.signer for name, worker in self.workers.items()}
         self.chain = InMemoryLedger(
-            self._day.name, bids_by_name, rigid, signers, self.council.names, self._randomness
+            self._day.name, bids_by_name, inflexible, signers, self.council.names, self._randomness
         )
 
     def settle(
         self, iteration: int, problems: Mapping[int, MaskedProblem]
     ) -> dict[int, SettledTask]:
         """Get an accepted solution for each site's problem; replace workers that fail."""
-        chain = self.chain
-        if chain is None:
+        ledger = self.chain
+        if ledger is None:
             raise InvariantError("violated: a day is opened before its tasks")
-        self._announce(chain, problems)
-        done: dict[int, SettledTask] = {}
-        while left := [index for index in problems if index not in done]:
+        self._announce(ledger, problems)
+        accepted: dict[int, SettledTask] = {}
+        while pending := [index for index in problems if index not in accepted]:
             jobs = [
-                self._pool.submit(self._work, iteration, worker, left, problems)
+                self._pool.submit(self._work, iteration, worker, pending, problems)
                 for worker in self.workers
             ]
             records = {index: record for job in jobs for index, record in job.result()}
-            self._record(chain, records)
+            self._record(ledger, records)
             for index, record in records.items():
                 self._count(problems[index], record)
                 if self.council.outcome(record.verdicts):
-                    done[index] = record
+                    accepted[index] = record
                 else:
                     self.refused.add(record.task.worker)
-            for _ in range(3):  # tasks, claims, verdicts
+            for _ in range(3):  # One batch each for tasks, solutions and votes.
                 self.traffic.batch()
         self._open_step = digest_of_records(
-            [done[index].task.data + done[index].submission.claim.solution for index in problems]
+            [
+                accepted[index].task.data + accepted[index].submission.claim.solution
+                for index in problems
+            ]
         )
-        return done
+        return accepted
 
     def _announce(self, chain: InMemoryLedger, problems: Mapping[int, MaskedProblem]) -> None:
         """Begin a step on the ledger, which assigns a worker to each task."""
@@ -176,33 +182,33 @@ class SolverPool:
             self._draw(index, assignments[name][0])
 
     def _draw(self, index: int, result: Result) -> None:
-        """Return the worker that the ledger has sampled."""
+        """Store the worker that the ledger has sampled for a site's task."""
         workers = result.workers if isinstance(result, Assigned | Settled) else ()
         if not workers:
             raise RunAborted(_NO_WORKER)
         self.assigned[index] = workers[0]
 
     def _record(self, chain: InMemoryLedger, records: Mapping[int, SettledTask]) -> None:
-        """Record claims and verdicts. The ledger reassigns the task of a rejected claim."""
-        claims: dict[str, list[Operation]] = {name: [] for name in self.workers}
+        """Record solutions and votes. The ledger reassigns the task of a rejected solution."""
+        commitments: dict[str, list[Operation]] = {name: [] for name in self.workers}
         ballots: dict[str, list[Operation]] = {name: [] for name in chain.voters}
-        for task, submission, verdicts in records.values():
-            where = chain.day, chain.step, client_of(task.site)
+        for task, submission, votes in records.values():
+            task_key = chain.day, chain.step, client_of(task.site)
             digest = _digest(submission.claim.solution)
-            claims[task.worker].append(Solve(*where, task.data, digest))
-            for vote in verdicts:
+            commitments[task.worker].append(Solve(*task_key, task.data, digest))
+            for vote in votes:
                 ballots[vote.validator].append(
-                    Verdict(*where, task.worker, digest, vote.is_accepted)
+                    Verdict(*task_key, task.worker, digest, vote.is_accepted)
                 )
-        chain.write(claims)
+        chain.write(commitments)
         results = zip(*chain.write(ballots).values(), strict=True)
         for (index, record), task_results in zip(records.items(), results, strict=True):
-            settled = [result for result in task_results if isinstance(result, Settled)]
+            decisions = [result for result in task_results if isinstance(result, Settled)]
             is_accepted = self.council.outcome(record.verdicts)
-            is_same = [result.is_accepted for result in settled] == [is_accepted]
-            invariant(is_same, "the ledger settles a claim once, as its quorum voted")
+            is_same = [result.is_accepted for result in decisions] == [is_accepted]
+            invariant(is_same, "the ledger decides on a solution once, as its quorum voted")
             if not is_accepted:
-                self._draw(index, settled[0])
+                self._draw(index, decisions[0])
 
     def finish(self, *, is_last: bool = True) -> None:
         """Record the result of the current step. The last step ends the day's tasks."""
@@ -232,12 +238,13 @@ class SolverPool:
             submission = solver.solve(task, problem)
             if tamper is not None:
                 submission = tamper(submission)
-            verdicts = self.council.verdicts(task, problem, submission, solver.signer.verify_key)
-            records.append((index, SettledTask(task, submission, tuple(verdicts))))
+            votes = self.council.verdicts(task, problem, submission, solver.signer.verify_key)
+            records.append((index, SettledTask(task, submission, tuple(votes))))
         return records
 
     def _count(self, problem: MaskedProblem, record: SettledTask) -> None:
-        traffic, claim = self.traffic, len(msgspec.msgpack.encode(record.submission.claim))
+        traffic = self.traffic
+        commitment_size = len(msgspec.msgpack.encode(record.submission.claim))
         linear = 8 * len(problem.linear)
         traffic.send(linear)
         traffic.send(linear, self.readers)
@@ -245,7 +252,7 @@ class SolverPool:
         solution = len(record.submission.solution.octets)
         traffic.send(solution)
         traffic.send(solution, len(self.council.names))
-        traffic.send(8 * len(problem.linear))  # y, to whoever holds the recovery rows
-        traffic.order(claim)
-        for verdict in record.verdicts:
-            traffic.order(len(msgspec.msgpack.encode(verdict)))
+        traffic.send(8 * len(problem.linear))  # The masked solution, sent for unmasking.
+        traffic.order(commitment_size)
+        for vote in record.verdicts:
+            traffic.order(len(msgspec.msgpack.encode(vote)))

@@ -1,4 +1,4 @@
-"""The masked scheme with the paper's consensus ADMM between neighbours [masked 3.2].
+"""The masked scheme with the consensus ADMM of [Sun 2024] between neighbours [masked 3.2].
 
 The two ends of each line average their copies of its variables. Each site's whole local problem is
 masked, including the copies, and the edge devices update the averages and multipliers.
@@ -31,13 +31,13 @@ from veilgrid.masked.variants._worker_pool import Misconduct, SettledTask, Solve
 from veilgrid.secret import Randomness
 
 PUBLISHED = EdgeSettings(growth=1.15, memory=30)
-"""The published consensus ADMM, with the changes of [coordination 11.2] that make it converge."""
+"""The paper's settings, with the changes of [coordination 11.2] that make it converge."""
 
 HONEST = Misconduct()
 
 
 class EdgeWatched(NamedTuple):
-    """One iteration of the published form, for tests and audits; lists in order of ``buses``."""
+    """The data of one iteration, for tests and audits. Lists follow the order of ``buses``."""
 
     buses: list[int]
     targets: Targets
@@ -69,7 +69,7 @@ class _Progress:
     iteration: int = 0
 
     def begin(self, members: list[int]) -> None:
-        """Count the next iteration; a member that has fallen silent forces a restart."""
+        """Count the next iteration; a site that has fallen silent forces a restart."""
         self.iteration += 1
         for index, since in self.misconduct.refusing.items():
             if self.iteration >= since and index in members and index not in self.excluded:
@@ -117,8 +117,8 @@ class _EdgeSites:
         pool.open({bus: problem.digest for bus, problem in self._masked.items()})
 
     def solve(self, targets: Targets, demand_targets: Floats) -> tuple[list[Floats], LocalSolution]:
-        """Get accepted answers to the targets of all copies; (bus, ...)."""
-        invariant(not demand_targets.any(), "the published form has no targets for net demands")
+        """Obtain verified solutions for the targets of all copies. Arrays are (bus, ...)."""
+        invariant(not demand_targets.any(), "consensus ADMM has no targets for net demands")
         self._course.begin(self._buses)
         bus_targets = {
             bus: Targets(*(part[bus : bus + 1] for part in targets)) for bus in self._forms
@@ -130,24 +130,24 @@ class _EdgeSites:
             for bus, form in self._forms.items()
         }
         records = self.pool.settle(self._course.iteration, problems)
-        sites, count = len(self._buses) + len(self._plain), self._count
-        answer = LocalSolution(
-            np.zeros((sites, 3, count)),
-            np.zeros((sites, count)),
-            np.zeros((sites, 2, count)),
-            np.zeros((sites, 2, count)),
+        site_count, interval_count = len(self._buses) + len(self._plain), self._count
+        combined = LocalSolution(
+            np.zeros((site_count, 3, interval_count)),
+            np.zeros((site_count, interval_count)),
+            np.zeros((site_count, 2, interval_count)),
+            np.zeros((site_count, 2, interval_count)),
         )
-        setpoints: list[Floats] = [np.zeros(0)] * sites
+        setpoints: list[Floats] = [np.zeros(0)] * site_count
         solutions = []
         for bus, form in self._forms.items():
             x = self._keys[bus].recover(records[bus].submission.solution.values)
             solutions.append(x)
             setpoints[bus], solution = form.answer(x, bus_targets[bus])
-            _fill(answer, bus, solution)
+            _fill(combined, bus, solution)
         for bus, local in self._plain.items():
             at_bus = Targets(*(part[bus : bus + 1] for part in targets))
             (setpoints[bus],), solution = local.solve(at_bus, np.zeros((1, 2, 1)))
-            _fill(answer, bus, solution)
+            _fill(combined, bus, solution)
         if self._watch is not None:
             self._watch(
                 EdgeWatched(
@@ -157,15 +157,15 @@ class _EdgeSites:
                     list(problems.values()),
                     [records[bus] for bus in self._buses],
                     solutions,
-                    answer,
+                    combined,
                 )
             )
-        return setpoints, answer
+        return setpoints, combined
 
 
 def _fill(answer: LocalSolution, bus: int, solution: LocalSolution) -> None:
-    for whole, part in zip(answer, solution, strict=True):
-        whole[bus] = part[0]
+    for values, part in zip(answer, solution, strict=True):
+        values[bus] = part[0]
 
 
 def plan_masked_published(
@@ -178,7 +178,7 @@ def plan_masked_published(
     misconduct: Misconduct = HONEST,
     watch: WatchEdge | None = None,
 ) -> MaskedOutcome:
-    """Plan a day masked, coordinated by neighbours in the published form.
+    """Plan a day by consensus ADMM between neighbours, with masked local problems.
 
     Parameters
     ----------
@@ -191,7 +191,7 @@ def plan_masked_published(
     settings
         The settings of masks, workers and validators.
     progress
-        Called once an iteration; an exception from it ends the run.
+        Called once per iteration; an exception from it ends the run.
     misconduct
         Injected misbehaviour. A silent site is excluded, and the others start again.
     watch
@@ -199,12 +199,12 @@ def plan_masked_published(
     """
     if len(day.sites) == 1:
         return MaskedOutcome(central(day, limits))
-    course = _Progress(misconduct)
+    run = _Progress(misconduct)
 
     def on_iteration(entry: Progress) -> None:
         """Record an iteration, numbered across all restarts."""
-        entry = entry._replace(iteration=course.iteration)
-        course.history.append(entry)
+        entry = entry._replace(iteration=run.iteration)
+        run.history.append(entry)
         pool.residuals = (entry.primal, entry.dual)
         if progress is not None:
             progress(entry)
@@ -217,27 +217,27 @@ def plan_masked_published(
             settings.worker_count, settings.fault_max, randomness, threads, misconduct, day
         )
 
-        def local_of(agreement: EdgeAgreement) -> _EdgeSites:
+        def build_solver(constants: EdgeAgreement) -> _EdgeSites:
             """Mask all local problems."""
-            return _EdgeSites(day, agreement, settings.options, pool, randomness, course, watch)
+            return _EdgeSites(day, constants, settings.options, pool, randomness, run, watch)
 
         while True:
             try:
-                result = plan_edge(day, limits, coordination, on_iteration, local_of=local_of)
+                result = plan_edge(day, limits, coordination, on_iteration, local_of=build_solver)
                 break
             except SiteSilent as silent:
-                course.excluded.append(silent.index)
+                run.excluded.append(silent.index)
                 pool.exclude(str(day.sites[silent.index].name))
                 day = without(day, silent.index)
     pool.finish()
     outcome = replace(
         _explain_infeasibility(day, limits, result),
         record=pool.chain,
-        history=tuple(course.history),
+        history=tuple(run.history),
         message_count=result.message_count + pool.traffic.messages,
         byte_count=result.byte_count + pool.traffic.octets,
     )
-    return MaskedOutcome(outcome, frozenset(pool.refused), tuple(course.excluded))
+    return MaskedOutcome(outcome, frozenset(pool.refused), tuple(run.excluded))
 
 
 def _explain_infeasibility(day: Day, limits: Limits, outcome: Coordination) -> Coordination:
@@ -247,5 +247,5 @@ def _explain_infeasibility(day: Day, limits: Limits, outcome: Coordination) -> C
     violations = outcome.violations or least_violation(day, limits)
     if not violations:
         return outcome
-    none = replace(outcome, status=RunStatus.INFEASIBLE, setpoints=[])
-    return replace(none, violations=violations)
+    infeasible = replace(outcome, status=RunStatus.INFEASIBLE, setpoints=[])
+    return replace(infeasible, violations=violations)

@@ -8,6 +8,8 @@ would without a ledger, and every iterate is recorded [masked 6].
 The validators run one after another in this process. On request, bid digests, plans or iterates,
 and votes are written to a ledger [masked 4.1]. ``messages`` and ``bytes`` count what a deployment
 would send.
+
+A site's *bid* is its whole optimisation problem.
 """
 
 import hashlib
@@ -49,7 +51,7 @@ class SignedPlan(msgspec.Struct, frozen=True, tag=True):
     bids
         Digest of all recorded bids.
     setpoints
-        Whole multiples of 1e-9, int64, one array a site.
+        Whole multiples of 1e-9, as one int64 array per site.
     price_p, price_q
         (bus, interval) doubles.
     """
@@ -144,9 +146,9 @@ def plan_refusal(
     if plan.bids != bids_digest(day):
         return "about other bids"
     lengths = [8 * len(site.linear) for site in day.sites]
-    grid = 8 * len(day.sites) * day.interval_count
+    price_length = 8 * len(day.sites) * day.interval_count
     if [len(part) for part in plan.setpoints] != lengths or not (
-        len(plan.price_p) == len(plan.price_q) == grid
+        len(plan.price_p) == len(plan.price_q) == price_length
     ):
         return "of the wrong shape"
     blank = Coordination(
@@ -164,7 +166,7 @@ def plan_refusal(
 
 
 def plain_chain(day: Day, council: Council, randomness: Randomness) -> InMemoryLedger:
-    """Open a day without tasks on a ledger, all bids by digest."""
+    """Open a ledger for a day without workers, and record the digests of all bids."""
     bids = {str(site.name): hashlib.sha256(bid_octets(site)).digest() for site in day.sites}
     return InMemoryLedger(day.name, bids, (), {}, council.names, randomness)
 
@@ -199,7 +201,7 @@ class LedgerRun:
         for site in day.sites:
             traffic.order(len(bid_octets(site)))
         traffic.batch()
-        chain = plain_chain(day, self.council, self.randomness) if self.is_recorded else None
+        ledger = plain_chain(day, self.council, self.randomness) if self.is_recorded else None
         for number in range(self.worker_count):
             worker = f"worker-{number}"
             signer = Signer(Secret(self.randomness.octets(32)))
@@ -208,21 +210,21 @@ class LedgerRun:
                 return replace(outcome, message_count=traffic.messages, byte_count=traffic.octets)
             plan = sign_plan(day, outcome, worker, signer)
             traffic.order(len(msgspec.msgpack.encode(plan)))
-            verdicts = self._verdicts(day, limits, plan, worker, signer.verify_key, traffic)
+            votes = self._verdicts(day, limits, plan, worker, signer.verify_key, traffic)
             traffic.batch()
-            is_accepted = bool(self.council.outcome(verdicts))
-            if chain is not None:
+            is_accepted = bool(self.council.outcome(votes))
+            if ledger is not None:
                 digest = hashlib.sha256(plan.signed).digest()
                 primal = outcome.history[-1].primal if outcome.history else 0.0
-                chain.close_step(digest, primal, 0.0, is_last=True, is_accepted=is_accepted)
+                ledger.close_step(digest, primal, 0.0, is_last=True, is_accepted=is_accepted)
             if is_accepted:
                 return replace(
                     decode_plan(day, plan, outcome),
                     message_count=traffic.messages,
                     byte_count=traffic.octets,
-                    record=chain,
+                    record=ledger,
                 )
-            self.refused.append((worker, verdicts[0].reason))
+            self.refused.append((worker, votes[0].reason))
         raise RunAborted(
             "no worker delivered an acceptable plan", ", ".join(name for name, _ in self.refused)
         )
@@ -237,19 +239,19 @@ class LedgerRun:
         traffic: Traffic,
     ) -> list[Vote]:
         digest = hashlib.sha256(plan.signed).digest()
-        verdicts = []
+        votes = []
         for name in self.council.names[: self.council.quorum]:
             reason = plan_refusal(day, limits, plan, worker, verify_key)
-            verdict = Vote(
+            vote = Vote(
                 task=plan.bids,
                 solution=digest,
                 validator=name,
                 is_accepted=not reason,
                 reason=reason,
             )
-            traffic.order(len(msgspec.msgpack.encode(verdict)))
-            verdicts.append(verdict)
-        return verdicts
+            traffic.order(len(msgspec.msgpack.encode(vote)))
+            votes.append(vote)
+        return votes
 
 
 class RecordedSites(LocalSites):
@@ -286,25 +288,25 @@ class RecordedSites(LocalSites):
         RunAborted
             The validators rejected it, because a site's net demand does not match its set-points.
         """
-        operations, entry = self._said, self._entry
-        if operations is None or entry is None:
+        solutions, entry = self._said, self._entry
+        if solutions is None or entry is None:
             return
-        wrong = [
+        inconsistent_sites = [
             str(site.name)
             for site, x, demand in zip(
-                self._bids, operations.setpoints, operations.demand_p, strict=True
+                self._bids, solutions.setpoints, solutions.demand_p, strict=True
             )
             if float(np.max(np.abs(site.demand_p(x) - demand))) > BALANCE_MAX
         ]
-        data = [octets_of(x) for x in operations.setpoints]
+        data = [octets_of(x) for x in solutions.setpoints]
         digest = digest_of_records(
-            [*data, operations.demand_p.tobytes(), operations.demand_q.tobytes()]
+            [*data, solutions.demand_p.tobytes(), solutions.demand_q.tobytes()]
         )
-        is_taken = self._chain.close_step(
-            digest, entry.primal, entry.dual, is_last=is_last, is_accepted=not wrong
+        is_approved = self._chain.close_step(
+            digest, entry.primal, entry.dual, is_last=is_last, is_accepted=not inconsistent_sites
         )
-        if not is_taken:
-            raise RunAborted("validators refused an iterate", ", ".join(wrong))
+        if not is_approved:
+            raise RunAborted("validators refused an iterate", ", ".join(inconsistent_sites))
         self._said = self._entry = None
 
 
@@ -315,14 +317,15 @@ def plan_neighbour_ledger(
     progress: ProgressSink | None = None,
     randomness: Randomness | None = None,
 ) -> Coordination:
-    """Let neighbours agree, and record every iterate in plain text.
+    """Coordinate between neighbours, and record every iterate in plain text.
 
     Parameters
     ----------
     day, limits
         The day to plan, and the network limits.
     start
-        ``warm`` of the last day's outcome; anything else starts from the tariff.
+        The ``warm`` attribute of the previous day's outcome. With any other value, the run starts
+        from the tariff.
     progress
         Called after each iteration.
     randomness
@@ -353,18 +356,18 @@ def _plan_and_record(
     day: Day, limits: Limits, start: object, progress: ProgressSink | None, chain: InMemoryLedger
 ) -> Coordination:
     settings = NeighbourSettings()
-    metric = Metric.of(day, limits, settings.penalty, settings.evenness)
+    penalties = Metric.of(day, limits, settings.penalty, settings.evenness)
     with ThreadPoolExecutor() as pool:
-        sites = RecordedSites(day, metric, pool, chain)
+        solver = RecordedSites(day, penalties, pool, chain)
 
         def on_iteration(entry: Progress) -> None:
             """Record an iteration, then report it."""
-            sites.note(entry)
+            solver.note(entry)
             if progress is not None:
                 progress(entry)
 
-        outcome = plan_neighbour(day, limits, settings, start, on_iteration, sites=sites)
-        sites.close(is_last=True)
+        outcome = plan_neighbour(day, limits, settings, start, on_iteration, sites=solver)
+        solver.close(is_last=True)
     return replace(outcome, record=chain)
 
 
