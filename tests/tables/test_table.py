@@ -391,7 +391,7 @@ def test_a_cell_without_a_value_is_not_an_empty_one(cell: RawCell, shown: str) -
 def test_a_number_without_the_unit_of_its_neighbours_is_unclear() -> None:
     rows, _ = read("source,value\nA,10 kWh\nB,500 Wh\nC,500\nD,0\n", ("source", "value"))
     assert [number(row["value"])[0] for row in rows[:2]] == [10, 0.5]
-    assert "without a unit" in number(rows[2]["value"])[1]
+    assert "has no unit" in number(rows[2]["value"])[1]
     assert number(rows[3]["value"]) == (0, "")
 
 
@@ -475,7 +475,7 @@ def test_a_misspelt_optional_column_is_an_error_and_an_unknown_one_a_warning() -
         (b"\n \n", "is empty"),
         (b"%PDF-1.7", "a PDF"),
         (b"\xd0\xcf\x11\xe0" + bytes(600), "a password"),
-        (b"PK\x03\x04 broken", "no workbook that can be read"),
+        (b"PK\x03\x04 broken", "not a readable workbook"),
         (gzip.compress(b"device", mtime=0)[:-3], "a damaged gzip file"),
         (gzip.compress(b"device", mtime=0)[:12] + bytes(9), "a damaged gzip file"),
         (b"x" * 10_000_000, "more than 100,000 characters"),

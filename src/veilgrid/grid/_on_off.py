@@ -22,7 +22,7 @@ class Runs(NamedTuple):
     least, highest : MWh
         The energy of one interval at the minimum and at the maximum power.
     intervals
-        Length of the window.
+        The number of intervals in which the device may run.
     shortest
         The minimum run time in intervals.
     """
@@ -49,10 +49,12 @@ class Runs(NamedTuple):
 
         If the energy is not attainable, every interval runs at the maximum.
         """
-        energies, runs = np.zeros(self.intervals), min(self.needed(energy), self.intervals)
-        energies[:runs] = np.clip(energy - self.highest * np.arange(runs), 0.0, self.highest)
-        if runs and energies[runs - 1] < self.least:
-            energies[:runs] = max(energy / runs, self.least)
+        energies, running_count = np.zeros(self.intervals), min(self.needed(energy), self.intervals)
+        energies[:running_count] = np.clip(
+            energy - self.highest * np.arange(running_count), 0.0, self.highest
+        )
+        if running_count and energies[running_count - 1] < self.least:
+            energies[:running_count] = max(energy / running_count, self.least)
         return energies
 
 
@@ -82,23 +84,25 @@ def find_viable_energies(
 
     Returns
     -------
-    list of Reach
+    list of EnergySet
         The viable set before each interval and at the end.
     """
     low, final, high = store
-    slack = ROUNDING * max(high, float(highest.max()))
+    tolerance = ROUNDING * max(high, float(highest.max()))
     viable_sets: list[EnergySet] = [[(final, high)]]
     for demand, smallest, largest in np.column_stack([source, least, highest])[::-1].tolist():
-        before: EnergySet = []
+        predecessors: EnergySet = []
         for start, stop in viable_sets[-1]:
-            options = ((start, stop), (start - largest, stop - smallest))
-            before += [((a + demand) / retention, (b + demand) / retention) for a, b in options]
-        clipped = sorted((max(a, low), min(b, high)) for a, b in before)
+            off_and_on = ((start, stop), (start - largest, stop - smallest))
+            predecessors += [
+                ((a + demand) / retention, (b + demand) / retention) for a, b in off_and_on
+            ]
+        clipped = sorted((max(a, low), min(b, high)) for a, b in predecessors)
         merged: EnergySet = []
         for start, stop in clipped:
-            if stop < start - slack:
+            if stop < start - tolerance:
                 continue
-            if merged and start <= merged[-1][1] + slack:
+            if merged and start <= merged[-1][1] + tolerance:
                 merged[-1] = (merged[-1][0], max(merged[-1][1], stop))
             else:
                 merged.append((start, max(start, stop)))
@@ -109,7 +113,7 @@ def find_viable_energies(
 def nearest_energy(target: float, allowed: EnergySet, reachable: EnergySet) -> float | None:
     """Return the energy in both sets that is nearest to ``target``, or ``None``."""
     pairs = [(max(a, c), min(b, d)) for a, b in allowed for c, d in reachable]
-    slack = ROUNDING * max((abs(end) for pair in pairs for end in pair), default=0.0)
-    common = [(start, max(start, stop)) for start, stop in pairs if start <= stop + slack]
-    candidates = [min(max(target, start), stop) for start, stop in common]
+    tolerance = ROUNDING * max((abs(end) for pair in pairs for end in pair), default=0.0)
+    intersection = [(start, max(start, stop)) for start, stop in pairs if start <= stop + tolerance]
+    candidates = [min(max(target, start), stop) for start, stop in intersection]
     return min(candidates, key=lambda energy: abs(energy - target), default=None)

@@ -75,7 +75,7 @@ class AcState:
 
 @dataclass(frozen=True, kw_only=True)
 class ElectricalCheck:
-    """The check of set-points against the power flow, voltage limits and ratings [model 7].
+    """The result of checking voltage limits and ratings by AC power flow [model 7].
 
     Attributes
     ----------
@@ -206,9 +206,11 @@ def _backward_forward_sweep(
                 a, b = current_re[bus, t], current_im[bus, t]
                 new_real = real[upstream, t] - r * a + x * b
                 new_imaginary = imaginary[upstream, t] - r * b - x * a
-                moved = abs(new_real - real[bus, t]) + abs(new_imaginary - imaginary[bus, t])
+                voltage_change = abs(new_real - real[bus, t]) + abs(
+                    new_imaginary - imaginary[bus, t]
+                )
                 # This form propagates NaN, so that a collapsed interval never counts as converged.
-                change[t] = change[t] if moved <= change[t] else moved
+                change[t] = change[t] if voltage_change <= change[t] else voltage_change
                 real[bus, t] = new_real
                 imaginary[bus, t] = new_imaginary
         worst = 0.0
@@ -238,19 +240,21 @@ def _build_state(
     """Recompute powers and the mismatch from voltages and currents alone."""
     children = tree.order[1:]
     upstream = tree.parent[children]
-    half = 0.5j * tree.charging_pu[children, np.newaxis]
+    half_charging = 0.5j * tree.charging_pu[children, np.newaxis]
     with np.errstate(all="ignore"):  # Intervals without a power flow hold infinities.
-        entering = voltage[upstream] * np.conj(current[children] + half * voltage[upstream])
-        leaving = voltage[children] * np.conj(current[children] - half * voltage[children])
+        entering = voltage[upstream] * np.conj(
+            current[children] + half_charging * voltage[upstream]
+        )
+        leaving = voltage[children] * np.conj(current[children] - half_charging * voltage[children])
         power = np.zeros_like(voltage)
         power[children] = entering
         shunt_losses = tree.conductance_pu[:, np.newaxis] * np.abs(voltage) ** 2
-        arriving = 1j * tree.susceptance_pu[:, np.newaxis] * np.abs(voltage) ** 2 - shunt_losses
-        arriving[children] += leaving
-        np.subtract.at(arriving, upstream, entering)
-        power[tree.root] = demand[tree.root] - arriving[tree.root]
-        arriving[tree.root] = demand[tree.root]
-        gap = np.abs(arriving - demand)[:, is_converged]
+        net_inflow = 1j * tree.susceptance_pu[:, np.newaxis] * np.abs(voltage) ** 2 - shunt_losses
+        net_inflow[children] += leaving
+        np.subtract.at(net_inflow, upstream, entering)
+        power[tree.root] = demand[tree.root] - net_inflow[tree.root]
+        net_inflow[tree.root] = demand[tree.root]
+        mismatch = np.abs(net_inflow - demand)[:, is_converged]
         losses = tree.resistance_pu[children] @ np.abs(current[children]) ** 2 + shunt_losses.sum(
             axis=0
         )
@@ -266,24 +270,24 @@ def _build_state(
         losses=losses,
         iteration_count=iteration_count,
         is_converged=is_converged,
-        mismatch_pu=float(gap.max(initial=0.0)),
+        mismatch_pu=float(mismatch.max(initial=0.0)),
     )
 
 
 def electrical_check(network: Network, demand_p: Floats, demand_q: Floats) -> ElectricalCheck:
     """Check net demands (bus, interval), in per-unit, against the network's limits under AC.
 
-    The network's true limits apply, without the planning margin. The substation's voltage is fixed
-    and is not checked.
+    The network's actual limits apply, without the safety margin that planning adds. The
+    substation's voltage is fixed and is not checked.
     """
     tree = network.tree
     state = ac_flow(tree, demand_p, demand_q)
     names = [str(bus.name) for bus in network.buses]
     is_converged = state.is_converged
-    findings: list[Finding] = []
+    violations: list[Finding] = []
     if not is_converged.all():
         collapsed = np.flatnonzero(~is_converged)
-        findings.append(
+        violations.append(
             Finding(
                 f"interval {format_names(collapsed)}",
                 "no AC power flow exists: the voltage collapses",
@@ -298,19 +302,19 @@ def electrical_check(network: Network, demand_p: Floats, demand_q: Floats) -> El
             vm_min_pu=0.0,
             vm_max_pu=0.0,
             loading_max=None,
-            findings=tuple(findings),
+            findings=tuple(violations),
             mismatch_pu=0.0,
         )
     loading = state.loading[:, is_converged]
-    findings.extend(_voltage_findings(network, names, magnitude, intervals))
-    findings.extend(_loading_findings(network, names, loading, intervals))
+    violations.extend(_voltage_findings(network, names, magnitude, intervals))
+    violations.extend(_loading_findings(network, names, loading, intervals))
     is_rated = bool(np.isfinite(tree.rating_pu).any())
     return ElectricalCheck(
-        passed=not findings,
+        passed=not violations,
         vm_min_pu=float(magnitude.min()),
         vm_max_pu=float(magnitude.max()),
         loading_max=float(loading.max()) if is_rated else None,
-        findings=tuple(findings),
+        findings=tuple(violations),
         mismatch_pu=state.mismatch_pu,
     )
 
@@ -320,8 +324,11 @@ def _voltage_findings(
 ) -> Iterator[Finding]:
     low, high = network.voltage_limits_pu
     for bus in network.tree.order[1:]:
-        least, most = int(magnitude[bus].argmin()), int(magnitude[bus].argmax())
-        for position, sign, limits, side in ((least, -1, low, "min"), (most, 1, high, "max")):
+        lowest_at, highest_at = int(magnitude[bus].argmin()), int(magnitude[bus].argmax())
+        for position, sign, limits, side in (
+            (lowest_at, -1, low, "min"),
+            (highest_at, 1, high, "max"),
+        ):
             value = float(magnitude[bus, position])
             if limits is not None and sign * (value - limits[bus]) > LIMIT_TOLERANCE_PU:
                 location = f"bus {names[bus]}, interval {intervals[position]}"
@@ -338,6 +345,6 @@ def _loading_findings(
         if loading[bus, position] > 1.0 + LIMIT_TOLERANCE_PU:
             location = f"branch {names[tree.parent[bus]]}->{names[bus]}"
             rating = tree.rating_pu[bus] * network.base_mva
-            share = 100.0 * loading[bus, position]
-            problem = f"loaded to {share:.2f} % of its {rating:.6g} MVA"
+            percent = 100.0 * loading[bus, position]
+            problem = f"loaded to {percent:.2f} % of its {rating:.6g} MVA"
             yield Finding(f"{location}, interval {intervals[position]}", problem)

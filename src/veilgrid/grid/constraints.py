@@ -22,8 +22,8 @@ class Block:
     """Constraints ``row_lower <= matrix x <= row_upper``, ``lower <= x <= upper`` and costs.
 
     Variables are arranged in consecutive ``groups`` with one variable per interval. The matrices
-    describe the convex relaxation, and ``least``, ``either`` and ``min_runs`` describe the integer
-    decisions.
+    describe the convex relaxation, and ``min_when_on``, ``exclusive_pairs`` and ``min_runs``
+    describe the integer decisions.
 
     Attributes
     ----------
@@ -66,7 +66,7 @@ class Builder:
         self.count = horizon.interval_count
         self.hours, self.base = horizon.hours, base_mva
         self.groups: list[str] = []
-        names = ("quadratic", "linear", "low", "high", "least")
+        names = ("quadratic", "linear", "low", "high", "min_when_on")
         self.parts: dict[str, list[Floats]] = {name: [] for name in names}
         self.either: list[tuple[str, str]] = []
         self.min_runs: list[tuple[str, int]] = []
@@ -83,15 +83,20 @@ class Builder:
         inject: tuple[float, float] = (0.0, 0.0),
         least_mw: float = 0.0,
     ) -> None:
-        """Add one variable per interval. ``cost`` holds the linear and quadratic cost in MW."""
+        """Add a group of variables, one for each interval.
+
+        ``cost`` holds the linear and quadratic cost coefficients for power in MW, and ``inject``
+        the active and reactive injection per unit of the variable. A positive ``min_when_on_mw``
+        makes the variable semi-continuous.
+        """
         linear, quadratic = cost
-        unit_vector = np.ones(self.count)
+        ones = np.ones(self.count)
         self.groups.append(group)
-        self.parts["linear"].append(unit_vector * (linear * self.hours * self.base))
-        self.parts["quadratic"].append(unit_vector * (quadratic * self.hours * self.base**2))
-        self.parts["low"].append(unit_vector * (np.asarray(lower_mw) / self.base))
-        self.parts["high"].append(unit_vector * (np.asarray(upper_mw) / self.base))
-        self.parts["least"].append(unit_vector * (least_mw / self.base))
+        self.parts["linear"].append(ones * (linear * self.hours * self.base))
+        self.parts["quadratic"].append(ones * (quadratic * self.hours * self.base**2))
+        self.parts["low"].append(ones * (np.asarray(lower_mw) / self.base))
+        self.parts["high"].append(ones * (np.asarray(upper_mw) / self.base))
+        self.parts["min_when_on"].append(ones * (least_mw / self.base))
         self.signs.append(inject)
 
     def row(
@@ -103,9 +108,9 @@ class Builder:
     ) -> None:
         """Add rows ``lower <= sum of matrix @ group <= upper``."""
         length = next(iter(terms.values())).shape[0]
-        unit_vector = np.ones(length)
-        low = unit_vector * (np.asarray(lower_mw) / self.base)
-        self.rows.append((name, terms, low, unit_vector * (np.asarray(upper_mw) / self.base)))
+        ones = np.ones(length)
+        low = ones * (np.asarray(lower_mw) / self.base)
+        self.rows.append((name, terms, low, ones * (np.asarray(upper_mw) / self.base)))
 
     def capability(
         self, active: dict[str, float], rating_mva: float, present: float | Floats = 1.0
@@ -130,9 +135,9 @@ class Builder:
         """Return the block of all variables and constraints that were added."""
         width = self.count * len(self.groups)
         start_of = {group: self.count * k for k, group in enumerate(self.groups)}
-        placed, height = [], 0
+        submatrices, height = [], 0
         for _, terms, low, _ in self.rows:
-            placed += [(height, start_of[group], term) for group, term in terms.items()]
+            submatrices += [(height, start_of[group], term) for group, term in terms.items()]
             height += len(low)
         empty = np.zeros(0)
         return Block(
@@ -141,25 +146,27 @@ class Builder:
             linear=np.concatenate(self.parts["linear"]),
             lower=np.concatenate(self.parts["low"]),
             upper=np.concatenate(self.parts["high"]),
-            matrix=assemble_blocks(placed, (height, width)).tocsc(),
+            matrix=assemble_blocks(submatrices, (height, width)).tocsc(),
             row_lower=np.concatenate([low for _, _, low, _ in self.rows] or [empty]),
             row_upper=np.concatenate([high for *_, high in self.rows] or [empty]),
             rows=tuple((name, len(low)) for name, _, low, _ in self.rows),
             inject_p=self._injection([p for p, _ in self.signs]),
             inject_q=self._injection([q for _, q in self.signs]),
-            least=np.concatenate(self.parts["least"]),
+            least=np.concatenate(self.parts["min_when_on"]),
             either=tuple(self.either),
             min_runs=tuple(self.min_runs),
         )
 
     def _injection(self, signs: list[float]) -> sparse.csr_matrix:
         """Return the injection matrix (interval, variable), given the sign of each group."""
-        chosen = np.flatnonzero(signs)
+        injecting_groups = np.flatnonzero(signs)
         interval = np.arange(self.count)
-        columns = (chosen[:, np.newaxis] * self.count + interval).ravel()
-        data = np.repeat(np.asarray(signs, dtype=np.float64)[chosen], self.count)
+        columns = (injecting_groups[:, np.newaxis] * self.count + interval).ravel()
+        data = np.repeat(np.asarray(signs, dtype=np.float64)[injecting_groups], self.count)
         shape = (self.count, self.count * len(signs))
-        return sparse.csr_matrix((data, (np.tile(interval, len(chosen)), columns)), shape=shape)
+        return sparse.csr_matrix(
+            (data, (np.tile(interval, len(injecting_groups)), columns)), shape=shape
+        )
 
 
 def assemble_blocks(
@@ -171,9 +178,11 @@ def assemble_blocks(
     """
     if not parts:
         return sparse.coo_matrix(shape)
-    entries = [(part.tocoo(), row, column) for row, column, part in parts]
-    data = np.concatenate([part.data for part, _, _ in entries])
-    rows = np.concatenate([part.row + row for part, row, _ in entries])
-    columns = np.concatenate([part.col + column for part, _, column in entries])
-    is_set = data != 0.0
-    return sparse.coo_matrix((data[is_set], (rows[is_set], columns[is_set])), shape=shape)
+    entries = [(submatrix.tocoo(), row, column) for row, column, submatrix in parts]
+    data = np.concatenate([submatrix.data for submatrix, _, _ in entries])
+    rows = np.concatenate([submatrix.row + row for submatrix, row, _ in entries])
+    columns = np.concatenate([submatrix.col + column for submatrix, _, column in entries])
+    is_nonzero = data != 0.0
+    return sparse.coo_matrix(
+        (data[is_nonzero], (rows[is_nonzero], columns[is_nonzero])), shape=shape
+    )

@@ -1,12 +1,13 @@
 """A site's contract: its own tariff, fees, a peak-demand charge and connection limits.
 
-A site's import and export are charged at its meter, whoever the counterparty is. The network trades
-at the substation's tariff. The difference from the site's own tariff, including fees, is a cost of
-the site: ``h (import_price import + export_price export)``, where ``import - export`` is its net
-demand. A stand-alone site therefore pays exactly its own tariff, and the community saves on the
-energy that it need not buy and sell at the substation.
+A site is the load and devices of one bus. Its import and export are charged at its meter, whoever
+the counterparty is. The community of all sites trades at the substation's tariff. The difference
+from the site's own tariff, including fees, is a cost of the site: ``h (import_price import +
+export_price export)``, where ``import - export`` is its net demand. A stand-alone site therefore
+pays exactly its own tariff, and the community saves on the energy that it need not buy and sell at
+the substation.
 
-If the selling price exceeds the buying price, trading with a neighbour gains nothing. The network
+If the selling price exceeds the buying price, trading with a neighbour gains nothing. The community
 then trades at the buying price, and each site receives the remainder for its own export. A meter
 measures net power, so a site either imports or exports (:attr:`veilgrid.grid.site.Site.either`).
 """
@@ -26,7 +27,7 @@ from veilgrid.grid.site import Site
 
 @dataclass(frozen=True, kw_only=True)
 class Contract:
-    """The terms of a site's connection. Omitted terms are those that apply to everybody.
+    """The terms of a site's connection. Omitted terms default to the common tariff.
 
     Attributes
     ----------
@@ -79,18 +80,18 @@ class Contract:
     def is_only_wiring(self) -> bool:
         """True if the contract states only a phase or a fuse, and so needs no meter variables."""
         series = (self.buy, self.sell, self.import_fee, self.export_fee)
-        is_free = all(prices is None for prices in series) and not self.peak_price
+        has_no_prices = all(prices is None for prices in series) and not self.peak_price
         is_unlimited = np.isinf(self.import_cap_mw).all() and np.isinf(self.export_cap_mw).all()
-        return is_free and bool(is_unlimited) and (bool(self.phase) or self.fuse_a < math.inf)
+        return has_no_prices and bool(is_unlimited) and (bool(self.phase) or self.fuse_a < math.inf)
 
 
 @dataclass(frozen=True, kw_only=True)
 class Charges:
-    """A site's surcharges on the network's trading prices, and its connection limits.
+    """A site's surcharges on the community's trading prices, and its connection limits.
 
     Attributes
     ----------
-    import_price, export_price : (interval,), currency/MWh taken or given
+    import_price, export_price : (interval,), currency/MWh imported or exported
     peak_price, peak_reached_mw, import_max_mw, export_max_mw
         As in :class:`Contract`.
     """
@@ -115,18 +116,18 @@ def charges_of(
 
 
 def traded_sell(buy: Floats, sell: Floats) -> Floats:
-    """Return the selling price at which the network trades, capped at the buying price."""
+    """Return the selling price at which the community trades, capped at the buying price."""
     return np.minimum(buy, sell)
 
 
 def _charges(contract: Contract, buy: Floats, sell: Floats) -> Charges:
-    own_buy = buy if contract.buy is None else contract.buy
-    own_sell = sell if contract.sell is None else contract.sell
+    site_buy = buy if contract.buy is None else contract.buy
+    site_sell = sell if contract.sell is None else contract.sell
     import_fee = 0.0 if contract.import_fee is None else contract.import_fee
     export_fee = 0.0 if contract.export_fee is None else contract.export_fee
     return Charges(
-        import_price=own_buy - buy + import_fee,
-        export_price=traded_sell(buy, sell) - own_sell + export_fee,
+        import_price=site_buy - buy + import_fee,
+        export_price=traded_sell(buy, sell) - site_sell + export_fee,
         peak_price=contract.peak_price,
         peak_reached_mw=contract.peak_reached_mw,
         import_max_mw=contract.import_cap_mw,
@@ -141,31 +142,35 @@ def add_contract_charges(
     if charges is None:
         return site
     block = _meter_block(site, charges, horizon, base_mva)
-    (height, width), count, added = site.matrix.shape, site.interval_count, len(block.linear)
+    (height, width), count, added_count = site.matrix.shape, site.interval_count, len(block.linear)
     uncontrolled = _meter_values(site, site.uncontrolled, charges.peak_reached_mw / base_mva)[
-        :added
+        :added_count
     ]
-    is_decided = not site.is_flexible and bool(np.all(uncontrolled <= block.upper + 1e-12))
-    lower, upper = (uncontrolled, uncontrolled) if is_decided else (block.lower, block.upper)
-    has_both = (upper[:count] > 0.0) & (upper[count : 2 * count] > 0.0)
+    is_fixed = not site.is_flexible and bool(np.all(uncontrolled <= block.upper + 1e-12))
+    lower, upper = (uncontrolled, uncontrolled) if is_fixed else (block.lower, block.upper)
+    can_import_and_export = (upper[:count] > 0.0) & (upper[count : 2 * count] > 0.0)
     is_sell_above_buy = charges.import_price + charges.export_price < 0.0
-    either = ((width, width + count),) if np.any(is_sell_above_buy & has_both) else ()
-    parts = [(0, 0, site.matrix), (height, 0, site.inject_p), (height, width, block.matrix)]
-    zeros = sparse.csr_matrix((count, added))
+    exclusive_pairs = (
+        ((width, width + count),) if np.any(is_sell_above_buy & can_import_and_export) else ()
+    )
+    submatrices = [(0, 0, site.matrix), (height, 0, site.inject_p), (height, width, block.matrix)]
+    zeros = sparse.csr_matrix((count, added_count))
     return replace(
         site,
         quadratic=np.concatenate([site.quadratic, block.quadratic]),
         linear=np.concatenate([site.linear, block.linear]),
         lower=np.concatenate([site.lower, lower]),
         upper=np.concatenate([site.upper, upper]),
-        matrix=assemble_blocks(parts, (height + len(block.row_lower), width + added)).tocsc(),
+        matrix=assemble_blocks(
+            submatrices, (height + len(block.row_lower), width + added_count)
+        ).tocsc(),
         row_lower=np.concatenate([site.row_lower, block.row_lower]),
         row_upper=np.concatenate([site.row_upper, block.row_upper]),
         row_names=(*site.row_names, *(("contract", *row) for row in block.rows)),
         inject_p=sparse.csr_matrix(sparse.hstack([site.inject_p, zeros])),
         inject_q=sparse.csr_matrix(sparse.hstack([site.inject_q, zeros])),
         uncontrolled=np.concatenate([site.uncontrolled, np.minimum(uncontrolled, block.upper)]),
-        either=(*site.either, *either),
+        either=(*site.either, *exclusive_pairs),
         least=np.concatenate([site.least, block.least]),
     )
 
@@ -175,7 +180,7 @@ def _meter_block(site: Site, charges: Charges, horizon: Horizon, base_mva: float
 
     ``peak`` has one variable per interval: the running maximum of import above the earlier peak.
     """
-    low, high = (base_mva * power for power in _demand_range(site))
+    low, high = (base_mva * peak_minus_import for peak_minus_import in _demand_range(site))
     builder = Builder(horizon, base_mva)
     builder.variable("import", 0.0, np.clip(high, 0.0, charges.import_max_mw))
     builder.variable("export", 0.0, np.clip(-low, 0.0, charges.export_max_mw))
@@ -185,10 +190,10 @@ def _meter_block(site: Site, charges: Charges, horizon: Horizon, base_mva: float
     prices = [horizon.hours * charges.import_price, horizon.hours * charges.export_price]
     if charges.peak_price > 0.0:
         builder.variable("peak", 0.0, max(float(high.max()) - charges.peak_reached_mw, 0.0))
-        before = sparse.eye(horizon.interval_count, k=-1, format="csc")
-        power = {"peak": identity, "import": -identity}
-        builder.row("highest power", power, -charges.peak_reached_mw, np.inf)
-        builder.row("highest power so far", {"peak": identity - before}, 0.0, np.inf)
+        previous = sparse.eye(horizon.interval_count, k=-1, format="csc")
+        peak_minus_import = {"peak": identity, "import": -identity}
+        builder.row("highest power", peak_minus_import, -charges.peak_reached_mw, np.inf)
+        builder.row("highest power so far", {"peak": identity - previous}, 0.0, np.inf)
         prices.append(np.append(np.zeros(horizon.interval_count - 1), charges.peak_price))
     return replace(builder.build(), linear=base_mva * np.concatenate(prices))
 
@@ -201,7 +206,7 @@ def _demand_range(site: Site) -> tuple[Floats, Floats]:
 
 
 def _meter_values(site: Site, x: Floats, reached: float) -> Floats:
-    """Return import, export and the highest power so far of set-points x, per-unit."""
+    """Return import, export and the running peak import of set-points x, per-unit."""
     demand = site.demand_p(x)
     imported = np.maximum(demand, 0.0)
     peak = np.maximum.accumulate(np.maximum(imported - reached, 0.0))

@@ -1,4 +1,8 @@
-"""A scenario in the per-unit form that the algorithms use: sites, network and tariff."""
+"""A scenario in the per-unit form that the algorithms use: sites, network and tariff.
+
+A site is the load and devices of one bus. Its set-points are the values of its decision variables,
+in one array. The exchange is the active power that the substation imports from the upstream grid.
+"""
 
 from dataclasses import dataclass, field
 from functools import cached_property
@@ -13,12 +17,12 @@ from veilgrid.grid.site import Site
 
 @dataclass(frozen=True, kw_only=True)
 class Day:
-    """One horizon on one network.
+    """The dispatch problem of one planning horizon, usually a day, on one network.
 
     Attributes
     ----------
     sites
-        One for each bus, in bus order.
+        One site for each bus, in bus order.
     buy, sell : (interval,), currency per per-unit of power held for one interval
         The substation's import and export prices, with ``buy >= sell``.
     """
@@ -73,5 +77,5 @@ class Day:
 
     @cached_property
     def flexible(self) -> tuple[int, ...]:
-        """The indices of the flexible sites."""
+        """The indices of the sites that have a controllable device."""
         return tuple(i for i, site in enumerate(self.sites) if site.is_flexible)

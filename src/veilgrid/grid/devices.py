@@ -6,8 +6,10 @@ to per-unit. Injection into the grid is positive. The cost in an interval of ``h
 (photovoltaic, wind, generator), discharges (battery) or consumes (load, charger, heat pump).
 
 A device that is off or runs at ``p_min_mw`` or more, and a battery that charges or discharges, also
-make integer decisions, which their blocks list (``least``, ``either``, ``min_runs``). Rules that
-involve several devices of a site are in :mod:`veilgrid.grid.site_rules`.
+make integer decisions, which their blocks list (``min_when_on``, ``exclusive_pairs``,
+``min_runs``). Rules that involve several devices of a site are in :mod:`veilgrid.grid.site_rules`.
+
+A window is the range of intervals in which a car is plugged in or an appliance may run.
 """
 
 import math
@@ -63,7 +65,7 @@ class Device(Protocol):
         ...
 
 
-BEST_EFFORT_ADVICE = "plan with --best-effort to get as much as is possible"
+BEST_EFFORT_ADVICE = "plan with --best-effort to minimise the shortfall"
 
 REFILL_SHARE = 0.99
 """A battery below its reserve charges with at least this fraction of its maximum power."""
@@ -83,7 +85,7 @@ def _minimum_power_findings(low: float, high: float, high_name: str) -> Iterator
 
 def _loss_findings(loss_per_hour: float, horizon: Horizon) -> Iterator[Finding]:
     if not 0.0 <= loss_per_hour * horizon.hours < 1.0:
-        problem = f"is {loss_per_hour}, must be >= 0 and lose less than everything in an interval"
+        problem = f"is {loss_per_hour}, must be >= 0 and below 100 % per interval"
         yield Finding("loss_per_hour", problem, "0.005 stands for 0.5 % an hour")
 
 
@@ -285,8 +287,10 @@ class Battery(_Connected):
         """Return the energy after each interval of a window at a constant charging power, MWh."""
         retention = 1.0 - self.loss_per_hour * horizon.hours
         decay = np.cumprod(np.append(1.0, np.full(window.length, retention)))
-        step = charge_mw * self.charge_efficiency * horizon.hours
-        return np.asarray(self.energies(window)[0] * decay[1:] + step * np.cumsum(decay[:-1]))
+        energy_per_interval = charge_mw * self.charge_efficiency * horizon.hours
+        return np.asarray(
+            self.energies(window)[0] * decay[1:] + energy_per_interval * np.cumsum(decay[:-1])
+        )
 
     def _energy_floor(self, horizon: Horizon) -> Floats:
         """Return the minimum stored energy after each interval, (interval,), in MWh."""
@@ -301,13 +305,13 @@ class Battery(_Connected):
     def _dynamics(self, horizon: Horizon) -> tuple[Floats, Floats]:
         """Return ``a`` and ``b`` of ``e_t = a_t e_(t-1) + b_t`` without flows, both (interval,)."""
         retention = 1.0 - self.loss_per_hour * horizon.hours
-        carried, source = np.ones(horizon.interval_count), np.zeros(horizon.interval_count)
+        carry_over, source = np.ones(horizon.interval_count), np.zeros(horizon.interval_count)
         source[0] = self.energy_initial_mwh
         for window in self.windows(horizon):
-            carried[window.start : window.end] = retention
-            carried[window.start] = 0.0
+            carry_over[window.start : window.end] = retention
+            carry_over[window.start] = 0.0
             source[window.start] = retention * self.energies(window)[0]
-        return carried, source
+        return carry_over, source
 
     def findings(self, horizon: Horizon) -> Iterator[Finding]:
         """Yield the battery's validation errors."""
@@ -336,10 +340,12 @@ class Battery(_Connected):
     def unmet(self, horizon: Horizon) -> Iterator[Finding]:
         """Yield an error if continuous charging does not reach the final energy."""
         for window in self.windows(horizon):
-            reach = float(self._energy_when_charging(horizon, window, self._charge_mw)[-1])
-            if self.energies(window)[1] > reach + 1e-12:
+            reachable = float(self._energy_when_charging(horizon, window, self._charge_mw)[-1])
+            if self.energies(window)[1] > reachable + 1e-12:
                 problem = f"is {self.energy_final_min_mwh}, but charging all the time reaches"
-                yield Finding("energy_final_min_mwh", f"{problem} {reach:.6g}", BEST_EFFORT_ADVICE)
+                yield Finding(
+                    "energy_final_min_mwh", f"{problem} {reachable:.6g}", BEST_EFFORT_ADVICE
+                )
                 return
 
     def block(self, horizon: Horizon, base_mva: float) -> Block:
@@ -347,19 +353,19 @@ class Battery(_Connected):
         builder = Builder(horizon, base_mva)
         count, hours = horizon.interval_count, horizon.hours
         q_ratio = 0.0 if self.s_max_mva is not None else self.q_per_p
-        present = presence(self.windows(horizon), horizon)
-        builder.variable("charge", 0.0, self.charge_max_mw * present, inject=(-1.0, -q_ratio))
+        connected = presence(self.windows(horizon), horizon)
+        builder.variable("charge", 0.0, self.charge_max_mw * connected, inject=(-1.0, -q_ratio))
         builder.variable(
             "discharge",
             0.0,
-            self.discharge_max_mw * present,
+            self.discharge_max_mw * connected,
             cost=(self.cost_linear, self.cost_quadratic),
             inject=(1.0, q_ratio),
         )
         builder.variable("energy", self._energy_floor(horizon), self.energy_max_mwh)
         builder.either.append(("charge", "discharge"))
-        carried, source = self._dynamics(horizon)
-        previous = sparse.diags(carried, format="csc") @ sparse.eye(count, k=-1, format="csc")
+        carry_over, source = self._dynamics(horizon)
+        previous = sparse.diags(carry_over, format="csc") @ sparse.eye(count, k=-1, format="csc")
         identity = sparse.identity(count, format="csc")
         builder.row(
             "stored energy",
@@ -372,20 +378,20 @@ class Battery(_Connected):
             source,
         )
         if self.s_max_mva is not None:
-            builder.capability({"charge": -1.0, "discharge": 1.0}, self.s_max_mva, present)
+            builder.capability({"charge": -1.0, "discharge": 1.0}, self.s_max_mva, connected)
         return builder.build()
 
     def uncontrolled(self, horizon: Horizon, base_mva: float) -> Floats:
         """Stay idle, except to charge as early as possible what the energy bounds require."""
-        count, step = horizon.interval_count, self.charge_efficiency * horizon.hours
-        floor, (carried, source) = self._energy_floor(horizon), self._dynamics(horizon)
+        count, energy_per_mw = horizon.interval_count, self.charge_efficiency * horizon.hours
+        floor, (carry_over, source) = self._energy_floor(horizon), self._dynamics(horizon)
         charge, energy = np.zeros(count), np.full(count, self.energy_initial_mwh)
         for window in self.windows(horizon):
             target, stored = float(floor[window.start : window.end].max()), 0.0
             for t in range(window.start, window.end):
-                stored = carried[t] * stored + source[t]
-                charge[t] = min(max(target - stored, 0.0) / step, self._charge_mw)
-                energy[t] = stored = stored + charge[t] * step
+                stored = carry_over[t] * stored + source[t]
+                charge[t] = min(max(target - stored, 0.0) / energy_per_mw, self._charge_mw)
+                energy[t] = stored = stored + charge[t] * energy_per_mw
             energy[window.end :] = stored
         zeros = np.zeros(count)
         groups = [charge, zeros, energy] + ([] if self.s_max_mva is None else [zeros])
@@ -434,7 +440,7 @@ class FlexibleLoad(_Windowed):
     def required_mwh(self, window: Window) -> float:
         """Return the energy required in a window, which the horizon may contain only in part.
 
-        A partial window requires a proportional share. A switched load cannot be divided and runs
+        A partial window requires a proportional share. An on/off load cannot be divided and runs
         in the larger part, so that the plans of consecutive horizons run it exactly once.
         """
         share = float(window.is_larger_part) if self.is_switched else window.share
@@ -454,21 +460,21 @@ class FlexibleLoad(_Windowed):
     def unmet(self, horizon: Horizon) -> Iterator[Finding]:
         """Yield an error if the energy or the minimum run does not fit into a window."""
         for window in self.windows(horizon):
-            runs, energy = self._runs(horizon, window), self.required_mwh(window)
-            low = 0.0 if self.is_switched else runs.least * runs.intervals
-            high, stated = runs.highest * runs.intervals, f"is {self.energy_required_mwh}"
+            on_off, energy = self._runs(horizon, window), self.required_mwh(window)
+            low = 0.0 if self.is_switched else on_off.least * on_off.intervals
+            high, prefix = on_off.highest * on_off.intervals, f"is {self.energy_required_mwh}"
             if not low - 1e-12 <= energy <= high + 1e-12:
-                problem = f"{stated}, the window allows {low:.6g} … {high:.6g}"
+                problem = f"{prefix}, the window allows {low:.6g} … {high:.6g}"
                 yield Finding(
                     "energy_required_mwh", problem, BEST_EFFORT_ADVICE if energy > high else ""
                 )
-            elif energy > 0.0 and runs.shortest > runs.intervals:
-                minutes = runs.intervals * horizon.interval_minutes
+            elif energy > 0.0 and on_off.shortest > on_off.intervals:
+                minutes = on_off.intervals * horizon.interval_minutes
                 problem = f"is {self.min_run_minutes:g}, but the window has {minutes} minutes"
                 yield Finding("min_run_minutes", problem)
-            elif self.is_switched and runs.smallest(energy) > energy + 1e-12:
-                problem = f"at p_min_mw {self.p_min_mw} it takes {runs.smallest(energy):g}"
-                yield Finding("energy_required_mwh", f"{stated}, {problem}")
+            elif self.is_switched and on_off.smallest(energy) > energy + 1e-12:
+                problem = f"at p_min_mw {self.p_min_mw} it takes {on_off.smallest(energy):g}"
+                yield Finding("energy_required_mwh", f"{prefix}, {problem}")
             else:
                 continue
             return
@@ -493,7 +499,7 @@ class FlexibleLoad(_Windowed):
         return builder.build()
 
     def uncontrolled(self, horizon: Horizon, base_mva: float) -> Floats:
-        """Consume evenly over each window; a switched load runs at once."""
+        """Consume evenly over each window; an on/off load runs as early as possible."""
         power = np.zeros(horizon.interval_count)
         for window in self.windows(horizon):
             energy, inside = self.required_mwh(window), slice(window.start, window.end)
@@ -529,8 +535,10 @@ class ElectricVehicleCharger(_Windowed):
 
     def _runs(self, horizon: Horizon, window: Window) -> Runs:
         """Return the range of energy that can enter the battery within a window."""
-        step = self.charge_efficiency * horizon.hours
-        return Runs(self.p_min_mw * step, self.charge_max_mw * step, window.length)
+        energy_per_mw = self.charge_efficiency * horizon.hours
+        return Runs(
+            self.p_min_mw * energy_per_mw, self.charge_max_mw * energy_per_mw, window.length
+        )
 
     def required_mwh(self, window: Window) -> float:
         """Return the minimum energy that enters the battery in a window."""
@@ -557,14 +565,14 @@ class ElectricVehicleCharger(_Windowed):
     def unmet(self, horizon: Horizon) -> Iterator[Finding]:
         """Yield an error if the energy cannot be charged while the vehicle is present."""
         for window in self.windows(horizon):
-            runs, energy = self._runs(horizon, window), self.energy_required_mwh
-            reach = min(runs.highest * window.full_length, self.energy_max_mwh)
-            if not energy <= reach + 1e-12:
-                problem = f"is {energy}, at most {reach:.6g} can be charged while present"
+            on_off, energy = self._runs(horizon, window), self.energy_required_mwh
+            reachable = min(on_off.highest * window.full_length, self.energy_max_mwh)
+            if not energy <= reachable + 1e-12:
+                problem = f"is {energy}, at most {reachable:.6g} can be charged while present"
                 yield Finding("energy_required_mwh", problem, BEST_EFFORT_ADVICE)
                 return
-            if runs.smallest(energy) > self.energy_max_mwh + 1e-12:
-                problem = f"is {self.p_min_mw}, at which {runs.smallest(energy):.6g} are charged"
+            if on_off.smallest(energy) > self.energy_max_mwh + 1e-12:
+                problem = f"is {self.p_min_mw}, at which {on_off.smallest(energy):.6g} are charged"
                 yield Finding("p_min_mw", f"{problem}, above energy_max_mwh {self.energy_max_mwh}")
                 return
 
@@ -589,10 +597,10 @@ class ElectricVehicleCharger(_Windowed):
     def uncontrolled(self, horizon: Horizon, base_mva: float) -> Floats:
         """Charge at full power from arrival until the required energy is reached."""
         power = np.zeros(horizon.interval_count)
-        step = self.charge_efficiency * horizon.hours * base_mva
+        energy_per_unit_power = self.charge_efficiency * horizon.hours * base_mva
         for window in self.windows(horizon):
             energies = self._runs(horizon, window).at_once(self.required_mwh(window))
-            power[window.start : window.end] = energies / step
+            power[window.start : window.end] = energies / energy_per_unit_power
         return power
 
 
@@ -668,23 +676,23 @@ class HeatPump(_Connected):
             problem = f"is {self.energy_final_min_mwh}, at full power {stored:.6g} is reached"
             yield Finding("energy_final_min_mwh", problem, BEST_EFFORT_ADVICE)
         elif self.p_min_mw > 0.0:
-            reach, initial = self.viable_energies(horizon)[0], self.energy_initial_mwh
-            if not any(low - 1e-9 <= initial <= high + 1e-9 for low, high in reach):
+            viable, initial = self.viable_energies(horizon)[0], self.energy_initial_mwh
+            if not any(low - 1e-9 <= initial <= high + 1e-9 for low, high in viable):
                 yield Finding(
                     "p_min_mw",
                     f"is {self.p_min_mw}: no switching on and off serves heat_mw and keeps the "
                     f"store between 0 and energy_max_mwh {self.energy_max_mwh}",
-                    "a larger store or a smaller least power",
+                    "use a larger thermal store or a smaller minimum power",
                 )
 
     def viable_energies(self, horizon: Horizon) -> list[EnergySet]:
         """Return the stored energies from which the demand can be served, interval by interval."""
         hours = horizon.hours
-        step = self.cops(horizon) * hours
-        store = (0.0, self.energy_final_min_mwh, self.energy_max_mwh)
+        heat_per_mw = self.cops(horizon) * hours
+        storage_bounds = (0.0, self.energy_final_min_mwh, self.energy_max_mwh)
         retention = 1.0 - self.loss_per_hour * hours
-        powers = self.p_min_mw * step, self.p_max_mw * step
-        return find_viable_energies(self.heat_mw * hours, retention, *powers, store)
+        heat_range = self.p_min_mw * heat_per_mw, self.p_max_mw * heat_per_mw
+        return find_viable_energies(self.heat_mw * hours, retention, *heat_range, storage_bounds)
 
     def block(self, horizon: Horizon, base_mva: float) -> Block:
         """Return the heat pump's block; see :class:`Block`."""
@@ -719,15 +727,18 @@ class HeatPump(_Connected):
     def uncontrolled(self, horizon: Horizon, base_mva: float) -> Floats:
         """Follow the heat demand, keeping the storage as level as the minimum power allows."""
         count, hours = horizon.interval_count, horizon.hours
-        retention, step = 1.0 - self.loss_per_hour * hours, self.cops(horizon) * hours
-        low, high = self.p_min_mw * step, self.p_max_mw * step
+        retention, heat_per_mw = 1.0 - self.loss_per_hour * hours, self.cops(horizon) * hours
+        low, high = self.p_min_mw * heat_per_mw, self.p_max_mw * heat_per_mw
         stored, power, energy = self.energy_initial_mwh, np.zeros(count), np.zeros(count)
         for t, allowed in enumerate(self.viable_energies(horizon)[1:]):
-            before = retention * stored - self.heat_mw[t] * hours
-            reachable = [(before, before), (before + low[t], before + high[t])]
-            chosen = nearest_energy(self.energy_initial_mwh, allowed, reachable)
-            energy[t] = stored = before if chosen is None else chosen
-            power[t] = (stored - before) / step[t]
+            energy_if_off = retention * stored - self.heat_mw[t] * hours
+            reachable = [
+                (energy_if_off, energy_if_off),
+                (energy_if_off + low[t], energy_if_off + high[t]),
+            ]
+            nearest = nearest_energy(self.energy_initial_mwh, allowed, reachable)
+            energy[t] = stored = energy_if_off if nearest is None else nearest
+            power[t] = (stored - energy_if_off) / heat_per_mw[t]
         return np.concatenate([power, energy]) / base_mva
 
 

@@ -2,6 +2,9 @@
 
 Branch (p -> c): ``P_c = d_c + sum of children's P``, ``Q`` likewise, and
 ``u_c = u_p - 2 (r P_c + x Q_c)`` with u = v squared, all per-unit [model 3; Baran and Wu 1989].
+
+The :class:`Limits` are numbered linear constraints ("rows") on the buses' net demands. Their
+``correction`` tightens them by bus and interval.
 """
 
 from dataclasses import dataclass, replace
@@ -89,7 +92,8 @@ class Limits:
     """Voltage limits and ratings of a network as rows ``a_p . d + a_q . q <= bound``.
 
     Rows are numbered: ``[0, N)`` lower voltage limit of a bus, ``[N, 2N)`` upper limit,
-    ``2N + k N + c`` side ``k`` of the rating polygon of the branch that feeds bus ``c``.
+    ``2N + k N + c`` side ``k`` of the rating polygon of the branch that feeds bus ``c``. Voltages
+    are relative to the tree's bases, not to nominal voltages.
 
     Attributes
     ----------
@@ -97,8 +101,6 @@ class Limits:
         The widest limits on the squared voltage among all buses, including the planning margin.
     correction
         The further tightening by bus and interval, or ``None``.
-
-    Voltages are relative to the tree's bases, not to nominal voltages.
     """
 
     tree: Tree
@@ -111,24 +113,24 @@ class Limits:
         """Build the limits of a network. ``margin_pu`` overrides the network's voltage margin."""
         margin = network.voltage_margin_pu if margin_pu is None else margin_pu
         tree = network.tree
-        fed = tree.parent >= 0
+        has_parent = tree.parent >= 0
         widest: list[float | None] = [None, None]
-        narrower = [np.zeros((len(tree), 1)) for _ in Correction._fields]
+        tightening = [np.zeros((len(tree), 1)) for _ in Correction._fields]
         for side, (sign, limits) in enumerate(
             zip((1.0, -1.0), network.voltage_limits_pu, strict=True)
         ):
-            if limits is None or not fed.any():
+            if limits is None or not has_parent.any():
                 continue
             squared = ((limits + sign * margin) / tree.base_pu) ** 2
-            wide = sign * float((sign * squared[fed]).min())
-            narrower[side][fed, 0] = sign * (squared[fed] - wide)
-            widest[side] = wide
-        has_correction = any(part.any() for part in narrower)
+            widest_limit = sign * float((sign * squared[has_parent]).min())
+            tightening[side][has_parent, 0] = sign * (squared[has_parent] - widest_limit)
+            widest[side] = widest_limit
+        has_correction = any(part.any() for part in tightening)
         return cls(
             tree=tree,
             squared_min=widest[0],
             squared_max=widest[1],
-            correction=Correction(*narrower) if has_correction else None,
+            correction=Correction(*tightening) if has_correction else None,
         )
 
     def by_interval(self, interval_count: int) -> "Limits":
@@ -136,8 +138,8 @@ class Limits:
         if self.correction is None:
             return self
         shape = (len(self.tree), interval_count)
-        whole = [np.broadcast_to(part, shape).copy() for part in self.correction]
-        return replace(self, correction=Correction(*whole))
+        expanded = [np.broadcast_to(part, shape).copy() for part in self.correction]
+        return replace(self, correction=Correction(*expanded))
 
     @cached_property
     def rated(self) -> Integers:
@@ -181,11 +183,13 @@ class Limits:
         count, intervals = state.active.shape
         sides = POLYGON_SIDES if len(self.rated) else 0
         excess = np.full(((2 + sides) * count, intervals), -np.inf)
-        others = np.arange(count) != self.tree.root
+        is_not_root = np.arange(count) != self.tree.root
         if self.squared_min is not None:
-            excess[:count][others] = self.squared_min - state.voltage_squared[others]
+            excess[:count][is_not_root] = self.squared_min - state.voltage_squared[is_not_root]
         if self.squared_max is not None:
-            excess[count : 2 * count][others] = state.voltage_squared[others] - self.squared_max
+            excess[count : 2 * count][is_not_root] = (
+                state.voltage_squared[is_not_root] - self.squared_max
+            )
         apothem = self.tree.rating_pu[self.rated] * INNER_RADIUS
         for side in range(sides):
             projection = (
@@ -198,8 +202,8 @@ class Limits:
                 part if columns is None or part.shape[1] == 1 else part[:, columns]
                 for part in self.correction
             )
-            is_whole = low.shape[1] in (1, intervals)
-            invariant(is_whole, "each state has its own correction")
+            has_matching_shape = low.shape[1] in (1, intervals)
+            invariant(has_matching_shape, "each state has its own correction")
             excess[:count] += low
             excess[count : 2 * count] += high
             if sides:
@@ -237,8 +241,8 @@ class Limits:
             return 0.0
         kind, bus = divmod(number, len(self.tree))
         tightening = self.correction[min(kind, 2)][bus]
-        part = float(tightening[interval if len(tightening) > 1 else 0])
-        return part if kind < 2 else INNER_RADIUS * part
+        amount = float(tightening[interval if len(tightening) > 1 else 0])
+        return amount if kind < 2 else INNER_RADIUS * amount
 
     def row(self, number: int) -> tuple[Floats, Floats, float]:
         """Return ``a_p``, ``a_q`` (bus,) and the bound of one row, per-unit.
@@ -254,9 +258,9 @@ class Limits:
             active, reactive = (sign * _row_of(shared, bus) for shared in self._shared)
             bound = sign * (self.tree.slack_voltage_pu**2 - float(limit or 0.0))
         else:
-            member = _row_of(self.tree.subtree, bus)
+            downstream = _row_of(self.tree.subtree, bus)
             angle = self.angles[kind - 2]
-            active, reactive = np.cos(angle) * member, np.sin(angle) * member
+            active, reactive = np.cos(angle) * downstream, np.sin(angle) * downstream
             bound = float(self.tree.rating_pu[bus] * INNER_RADIUS)
         return active, reactive, bound + float(reactive @ charging_injection(self.tree))
 

@@ -18,8 +18,10 @@ STEP_PU = 2e-6
 """An extra margin, so that the next plan does not violate the limit by a rounding error."""
 
 SHARE_MIN = 0.5
-"""The error is extrapolated to at least this share of a bus's present voltage drop, and to at most
-the whole drop, so that a bus within its limit keeps its present error."""
+"""The smallest fraction of a bus's present voltage drop to which the error is extrapolated.
+
+The largest is the whole drop, so that a bus within its limit keeps its present error.
+"""
 
 
 def with_whole_ratings(limits: Limits) -> Limits:
@@ -30,12 +32,12 @@ def with_whole_ratings(limits: Limits) -> Limits:
     """
     if not len(limits.rated):
         return limits
-    before, rating = limits.correction, np.zeros((len(limits.tree), 1))
+    previous, rating = limits.correction, np.zeros((len(limits.tree), 1))
     rating[limits.rated, 0] = limits.tree.rating_pu[limits.rated]
-    if before is None:
-        before = Correction(*(np.zeros_like(rating) for _ in Correction._fields))
-    wider = before.rating - rating * (1.0 / INNER_RADIUS - 1.0)
-    return replace(limits, correction=before._replace(rating=wider))
+    if previous is None:
+        previous = Correction(*(np.zeros_like(rating) for _ in Correction._fields))
+    wider = previous.rating - rating * (1.0 / INNER_RADIUS - 1.0)
+    return replace(limits, correction=previous._replace(rating=wider))
 
 
 def tighten_limits(network: Network, limits: Limits, demand_p: Floats, demand_q: Floats) -> Limits:
@@ -57,15 +59,15 @@ def tighten_limits(network: Network, limits: Limits, demand_p: Floats, demand_q:
     """
     tree = network.tree
     exact, linear = ac_flow(tree, demand_p, demand_q), flows(tree, demand_p, demand_q)
-    before = limits.correction
-    if before is None:
+    previous = limits.correction
+    if previous is None:
         zeros = np.zeros_like(demand_p)
-        before = Correction(zeros, zeros, zeros)
-    parts, planned = list(before), (limits.squared_min, limits.squared_max)
+        previous = Correction(zeros, zeros, zeros)
+    tightening, common_limits = list(previous), (limits.squared_min, limits.squared_max)
     for side, (sign, bus_limits) in enumerate(
         zip((1.0, -1.0), network.voltage_limits_pu, strict=True)
     ):
-        common_limit = planned[side]
+        common_limit = common_limits[side]
         if bus_limits is None or common_limit is None:
             continue
         limit = (bus_limits / tree.base_pu)[:, np.newaxis]
@@ -73,10 +75,12 @@ def tighten_limits(network: Network, limits: Limits, demand_p: Floats, demand_q:
             exact, linear, limit**2, tree.slack_voltage_pu**2
         )
         needed = error_at_limit + 2.0 * limit * STEP_PU - sign * (common_limit - limit**2)
-        parts[side] = np.maximum(before[side], needed)
-    parts[2] = np.maximum(before.rating, _overload(exact, linear, tree.rating_pu))
-    known = exact.is_converged[np.newaxis, :]
-    merged = [np.where(known, part, old) for part, old in zip(parts, before, strict=True)]
+        tightening[side] = np.maximum(previous[side], needed)
+    tightening[2] = np.maximum(previous.rating, _overload(exact, linear, tree.rating_pu))
+    is_converged = exact.is_converged[np.newaxis, :]
+    merged = [
+        np.where(is_converged, part, old) for part, old in zip(tightening, previous, strict=True)
+    ]
     return Limits(
         tree=limits.tree,
         squared_min=limits.squared_min,
@@ -110,9 +114,9 @@ def extrapolate_error(error: Floats, drop: Floats, drop_at_limit: Floats | float
     with np.errstate(all="ignore"):  # A bus without a drop keeps its error.
         curvature = error / drop**2
         root = np.sqrt(1.0 + 4.0 * curvature * drop_at_limit)
-        share = 2.0 * drop_at_limit / (1.0 + root) / drop
-    is_known = np.isfinite(share) & (share > 0.0)
-    return np.asarray(error * np.where(is_known, np.clip(share, SHARE_MIN, 1.0), 1.0) ** 2)
+        drop_fraction = 2.0 * drop_at_limit / (1.0 + root) / drop
+    is_known = np.isfinite(drop_fraction) & (drop_fraction > 0.0)
+    return np.asarray(error * np.where(is_known, np.clip(drop_fraction, SHARE_MIN, 1.0), 1.0) ** 2)
 
 
 def _overload(exact: AcState, linear: Flows, rating: Floats) -> Floats:
@@ -132,29 +136,31 @@ def _overload(exact: AcState, linear: Flows, rating: Floats) -> Floats:
 
 def margin_pu(network: Network, limits: Limits) -> float:
     """Return the largest voltage margin in the limits, in per-unit."""
-    change, tree, widest = limits.correction, network.tree, 0.0
-    fed, planned = tree.parent >= 0, (limits.squared_min, limits.squared_max)
+    correction, tree, widest = limits.correction, network.tree, 0.0
+    has_parent, common_limits = tree.parent >= 0, (limits.squared_min, limits.squared_max)
     for side, (sign, bus_limits) in enumerate(
         zip((1.0, -1.0), network.voltage_limits_pu, strict=True)
     ):
-        squared = planned[side]
+        squared = common_limits[side]
         if bus_limits is None or squared is None:
             continue
-        narrower = np.zeros((len(tree), 1)) if change is None else change[side]
-        planned_limit = np.sqrt(squared + sign * narrower) * tree.base_pu[:, np.newaxis]
+        tightening = np.zeros((len(tree), 1)) if correction is None else correction[side]
+        planned_limit = np.sqrt(squared + sign * tightening) * tree.base_pu[:, np.newaxis]
         widest = max(
             widest,
-            float((sign * (planned_limit - bus_limits[:, np.newaxis]))[fed].max(initial=0.0)),
+            float(
+                (sign * (planned_limit - bus_limits[:, np.newaxis]))[has_parent].max(initial=0.0)
+            ),
         )
     return round(widest, 12)
 
 
 def rating_share(network: Network, limits: Limits) -> float:
-    """Return the smallest share of any rating that limits allow."""
+    """Return the smallest fraction of any branch rating that the limits allow."""
     rating = network.tree.rating_pu[:, np.newaxis]
     allowed = limits.tree.rating_pu[:, np.newaxis]
     if limits.correction is not None:
         allowed = allowed - limits.correction.rating
     with np.errstate(invalid="ignore"):
-        share = np.where(np.isfinite(rating), allowed / rating, 1.0)
-    return float(share.min(initial=1.0))
+        fraction = np.where(np.isfinite(rating), allowed / rating, 1.0)
+    return float(fraction.min(initial=1.0))

@@ -1,4 +1,4 @@
-"""A radial network: its buses, its branches and the index arrays that kernels use."""
+"""A radial network: its buses, its branches and the index arrays for numerical code."""
 
 import math
 from collections import Counter
@@ -79,7 +79,7 @@ class Network:
     Attributes
     ----------
     buses, branches
-        The buses and branches in the order of the tables. Kernels use this bus order.
+        The buses and branches in the order of the tables. All arrays use this bus order.
     base_mva, base_kv
         The per-unit base.
     slack_bus, slack_voltage_pu
@@ -103,15 +103,15 @@ class Network:
     def findings(self) -> Iterator[Finding]:
         """Yield the validation errors of the network's topology."""
         names = [bus.name for bus in self.buses]
-        known = set(names)
+        bus_names = set(names)
         for name in sorted(name for name, count in Counter(names).items() if count > 1):
             yield Finding(f"bus {name}", "is listed more than once")
-        if self.slack_bus not in known:
+        if self.slack_bus not in bus_names:
             yield Finding("slack_bus", f"{self.slack_bus} is not among the buses")
             return
         parent: dict[BusId, BusId] = {}
         for branch in self.branches:
-            yield from self._branch_findings(branch, known, parent)
+            yield from self._branch_findings(branch, bus_names, parent)
         yield from self._unreached(parent)
 
     def _branch_findings(
@@ -168,14 +168,14 @@ class Network:
         """
         bus_limits = [(bus.voltage_min_pu, bus.voltage_max_pu) for bus in self.buses]
         limits: list[Floats | None] = []
-        for side, common in enumerate((self.voltage_min_pu, self.voltage_max_pu)):
-            known = [common if pair[side] is None else pair[side] for pair in bus_limits]
-            if all(limit is None for limit in known):
+        for side, default in enumerate((self.voltage_min_pu, self.voltage_max_pu)):
+            effective = [default if pair[side] is None else pair[side] for pair in bus_limits]
+            if all(limit is None for limit in effective):
                 limits.append(None)
                 continue
-            known[self.tree.root] = None
+            effective[self.tree.root] = None
             widest = VOLTAGE_RANGE_PU[side]
-            limits.append(np.array([widest if limit is None else limit for limit in known]))
+            limits.append(np.array([widest if limit is None else limit for limit in effective]))
         return limits[0], limits[1]
 
     @cached_property
@@ -267,13 +267,13 @@ class Tree:
     def shunt_pu(self) -> Floats:
         """Susceptance at each bus, (bus,): shunts, and half of each branch's line charging."""
         shunt = self.susceptance_pu + self.charging_pu / 2.0
-        fed = self.parent >= 0
-        np.add.at(shunt, self.parent[fed], self.charging_pu[fed] / 2.0)
+        has_parent = self.parent >= 0
+        np.add.at(shunt, self.parent[has_parent], self.charging_pu[has_parent] / 2.0)
         return np.asarray(shunt)
 
     @cached_property
     def depth(self) -> Integers:
-        """Hops from the substation, (bus,)."""
+        """The number of branches between each bus and the substation, (bus,)."""
         depth = np.zeros(len(self), dtype=np.int64)
         for bus in self.order[1:]:
             depth[bus] = depth[self.parent[bus]] + 1

@@ -1,10 +1,11 @@
 """Operating envelopes that bring a plan within the limits of each phase.
 
 Coordination uses a balanced network model, which cannot express a limit on one phase. Such a limit
-is therefore linearised at the rejected plan and divided among the sites. Each site gets one
-constraint per interval on its own devices, and these constraints sum to the limit. If the limit is
-exceeded, the sites that cause this are curtailed in proportion to their contribution. If there is
-headroom, each site gets a part of it in proportion to what it could use.
+is therefore linearised at the plan that violated it and divided among the sites (the loads and
+devices of each bus). Each site gets one constraint per interval on its own devices, and these
+constraints sum to the limit. If the limit is exceeded, the sites that cause this are curtailed in
+proportion to their contribution. If there is headroom, each site gets a part of it in proportion to
+what it could use.
 """
 
 from collections.abc import Iterator, Sequence
@@ -63,18 +64,18 @@ def exceeded_limits(network: Network, state: PhaseState) -> Iterator[PhaseLimit]
 
 def _peaks(network: Network, excess: Floats) -> list[int]:
     """Return the buses whose excess (bus, interval) is above that of their neighbours."""
-    worst, fed = np.nan_to_num(excess).max(axis=1), network.tree.order[1:]
-    parent, is_peak = network.tree.parent[fed], worst > LIMIT_TOLERANCE_PU
-    is_worse = worst[fed] > worst[parent] + 1e-9
-    is_peak[parent[is_worse]] = is_peak[fed[~is_worse]] = False
+    worst, children = np.nan_to_num(excess).max(axis=1), network.tree.order[1:]
+    parent, is_peak = network.tree.parent[children], worst > LIMIT_TOLERANCE_PU
+    is_worse = worst[children] > worst[parent] + 1e-9
+    is_peak[parent[is_worse]] = is_peak[children[~is_worse]] = False
     peaks = np.flatnonzero(is_peak)
     return list(peaks[np.argsort(-worst[peaks], kind="stable")][:LIMITS_PER_KIND].tolist())
 
 
 class LinearLimit(NamedTuple):
-    """A limit as ``sum of effects[bus] @ x[bus] <= bound`` over the flexible sites.
+    """A limit as ``sum of sensitivities[bus] @ x[bus] <= bound`` over the flexible sites.
 
-    Each effect has shape (interval, variable), and ``bound`` has shape (interval,).
+    Each sensitivity matrix has shape (interval, variable), and ``bound`` has shape (interval,).
     """
 
     name: str
@@ -87,37 +88,37 @@ def linear_limit(
 ) -> LinearLimit:
     """Linearise a limit at a plan and its three-phase power flow."""
     weights, headroom = _linearise(day.network, state, limit)
-    effects = {}
+    matrices = {}
     for bus in day.flexible:
         site = day.sites[bus]
-        sensitivities = weights[bus] @ site.phase_shares[1]
-        effect = site.inject_p @ sparse.diags(sensitivities.real) + site.inject_q @ sparse.diags(
-            sensitivities.imag
+        by_variable = weights[bus] @ site.phase_shares[1]
+        matrix = site.inject_p @ sparse.diags(by_variable.real) + site.inject_q @ sparse.diags(
+            by_variable.imag
         )
-        effects[bus] = sparse.csr_matrix(-effect)
-    current = sum(effect @ setpoints[bus] for bus, effect in effects.items())
+        matrices[bus] = sparse.csr_matrix(-matrix)
+    present_value = sum(matrix @ setpoints[bus] for bus, matrix in matrices.items())
     name = f"limit on the {limit.quantity} of phase {PHASES[limit.phase]}"
     return LinearLimit(
-        name, effects, current + np.where(headroom > 0.0, ROOM_SHARE * headroom, headroom)
+        name, matrices, present_value + np.where(headroom > 0.0, ROOM_SHARE * headroom, headroom)
     )
 
 
 def with_envelopes(day: Day, setpoints: list[Floats], limits: Sequence[LinearLimit]) -> Day | None:
     """Return the day with envelopes around the set-points, or ``None`` if a limit is infeasible."""
     sites = list(day.sites)
-    for name, effects, bound in limits:
-        pairs = list(effects.items())
-        current = np.array([effect @ setpoints[bus] for bus, effect in pairs])
-        low, high = np.array([day.sites[bus].range_of(effect) for bus, effect in pairs]).swapaxes(
-            0, 1
-        )
-        bounds = _divide_headroom(bound - current.sum(axis=0), current, low, high)
+    for name, sensitivities, bound in limits:
+        pairs = list(sensitivities.items())
+        contributions = np.array([sensitivity @ setpoints[bus] for bus, sensitivity in pairs])
+        low, high = np.array(
+            [day.sites[bus].range_of(sensitivity) for bus, sensitivity in pairs]
+        ).swapaxes(0, 1)
+        bounds = _divide_headroom(bound - contributions.sum(axis=0), contributions, low, high)
         if bounds is None:
             return None
-        for (bus, effect), envelope, most in zip(pairs, bounds, high, strict=True):
-            scale = float(np.abs(effect.data).max(initial=0.0))
-            if scale > 0.0 and (envelope < most).any():
-                rows = effect / scale, -np.inf, envelope / scale + SLACK_PU
+        for (bus, sensitivity), envelope, maximum in zip(pairs, bounds, high, strict=True):
+            scale = float(np.abs(sensitivity.data).max(initial=0.0))
+            if scale > 0.0 and (envelope < maximum).any():
+                rows = sensitivity / scale, -np.inf, envelope / scale + SLACK_PU
                 sites[bus] = sites[bus].with_rows("network", name, *rows)
     return replace(day, sites=tuple(sites))
 
@@ -149,7 +150,7 @@ def _linearise(network: Network, state: PhaseState, limit: PhaseLimit) -> tuple[
 
 
 def _divide_headroom(headroom: Floats, current: Floats, low: Floats, high: Floats) -> Floats | None:
-    """Divide the headroom (interval,) into bounds (site, interval) on each site's effect."""
+    """Divide the headroom (interval,) into bounds (site, interval) on each site's contribution."""
 
     def allocate(amount: Floats, capacity: Floats) -> Floats:
         total = capacity.sum(axis=0)

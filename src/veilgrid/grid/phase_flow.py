@@ -21,7 +21,7 @@ from veilgrid.grid.site import PHASES
 from veilgrid.tables.reader import format_names
 
 LINE_ZERO_SEQUENCE: Final = 4.0
-"""Default zero-sequence over positive-sequence impedance of a line: the neutral is like a phase."""
+"""The default ratio Z0 / Z1 of a line, whose neutral has the impedance of a phase conductor."""
 
 VOLTAGE_V: Final = 1e3
 POWER_VA: Final = 1e6
@@ -44,7 +44,8 @@ class PhaseState:
     ----------
     magnitude : (bus, phase, interval), per-unit of each bus's nominal voltage
     power : (branch, phase, interval), per-unit, complex
-        Flow away from the substation through the branch that feeds the bus, at its busier end.
+        Flow away from the substation through the branch that feeds the bus, at the end with more
+        flow.
     is_converged : (interval,)
     """
 
@@ -82,11 +83,13 @@ def phase_flow(network: Network, demand_p: Floats, demand_q: Floats) -> PhaseSta
     import power_grid_model as pgm
 
     tree, count, is_transformer = network.tree, len(network.tree), transformers(network)
-    fed = {
+    buses_by_branch_kind = {
         "line": np.flatnonzero((tree.parent >= 0) & ~is_transformer),
         "transformer": np.flatnonzero(is_transformer),
     }
-    model = pgm.PowerGridModel(_components(network, fed["line"], fed["transformer"]))
+    model = pgm.PowerGridModel(
+        _components(network, buses_by_branch_kind["line"], buses_by_branch_kind["transformer"])
+    )
     loads = pgm.initialize_array("update", "asym_load", (demand_p.shape[2], count))
     loads["id"] = 2 * count + np.arange(count)
     loads["p_specified"] = POWER_VA * demand_p.transpose(2, 0, 1)
@@ -97,14 +100,17 @@ def phase_flow(network: Network, demand_p: Floats, demand_q: Floats) -> PhaseSta
         error_tolerance=1e-8,
         max_iterations=50,
         continue_on_batch_error=True,
-        output_component_types=["node", *(kind for kind in fed if len(fed[kind]))],
+        output_component_types=[
+            "node",
+            *(kind for kind in buses_by_branch_kind if len(buses_by_branch_kind[kind])),
+        ],
     )
     is_converged = np.ones(demand_p.shape[2], dtype=bool)
     if model.batch_error is not None:
         is_converged[model.batch_error.failed_scenarios] = False
     magnitude = result["node"]["u_pu"].transpose(1, 2, 0) * tree.base_pu[:, None, None]
     power = np.zeros(demand_p.shape, dtype=np.complex128)
-    for kind in (kind for kind in fed if len(fed[kind])):
+    for kind in (kind for kind in buses_by_branch_kind if len(buses_by_branch_kind[kind])):
         branch_results = result[kind]
         flow = -(branch_results["p_to"] + 1j * branch_results["q_to"])
         if kind == "line":  # The phases of a transformer's delta side are not those of its load.
@@ -113,7 +119,7 @@ def phase_flow(network: Network, demand_p: Floats, demand_q: Floats) -> PhaseSta
                 branch_results["p_from"] + 1j * branch_results["q_from"],
                 flow,
             )
-        power[fed[kind]] = flow.transpose(1, 2, 0) / POWER_VA
+        power[buses_by_branch_kind[kind]] = flow.transpose(1, 2, 0) / POWER_VA
     return PhaseState(
         magnitude=np.where(is_converged, magnitude, np.nan),
         power=np.where(is_converged, power, np.nan),
@@ -194,14 +200,14 @@ def with_phase_check(
     if state is None:
         return replace(balanced, note=NOT_INSTALLED) if day.has_phases else balanced
     network = day.network
-    findings = (*_findings(network, state), *balanced.findings)
-    check = replace(balanced, passed=not findings, findings=findings, power_flow="three-phase")
+    violations = (*_findings(network, state), *balanced.findings)
+    check = replace(balanced, passed=not violations, findings=violations, power_flow="three-phase")
     if not state.is_converged.any():
         return check
-    assumed = sum(branch.zero_sequence_pu is None for branch in network.branches)
+    assumed_count = sum(branch.zero_sequence_pu is None for branch in network.branches)
     note = (
-        f"{assumed} of {len(network.branches)} branches state no zero-sequence impedance; it is "
-        f"taken as {LINE_ZERO_SEQUENCE:g} times the impedance of a line and once that of a "
+        f"{assumed_count} of {len(network.branches)} branches state no zero-sequence impedance; "
+        f"it is taken as {LINE_ZERO_SEQUENCE:g} times the impedance of a line and once that of a "
         "transformer."
     )
     loading = float(np.nanmax(phase_loading(network, state)))
@@ -210,7 +216,7 @@ def with_phase_check(
         vm_min_pu=float(np.nanmin(state.magnitude)),
         vm_max_pu=float(np.nanmax(state.magnitude)),
         loading_max=None if balanced.loading_max is None else loading,
-        note=note if assumed else "",
+        note=note if assumed_count else "",
     )
 
 

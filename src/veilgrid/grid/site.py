@@ -31,7 +31,7 @@ class Span:
 
 
 class Condition(NamedTuple):
-    """A bound on a row that applies only in intervals in which a variable is above zero.
+    """An indicator constraint: a bound on a row that applies only while a variable is positive.
 
     Attributes
     ----------
@@ -52,8 +52,9 @@ class Site:
 
     Its convex problem is ``min sum(quadratic x^2) / 2 + linear . x`` over
     ``row_lower <= matrix x <= row_upper``, ``lower <= x <= upper``; net demand is
-    ``load_p - inject_p x`` and ``load_q - inject_q x``. ``either``, ``least``, ``min_runs`` and
-    ``conditions`` are its integer decisions, which a convex problem cannot express.
+    ``load_p - inject_p x`` and ``load_q - inject_q x``. ``exclusive_pairs``, ``min_when_on``,
+    ``min_runs`` and ``conditional_bounds`` are its integer decisions, which a convex problem cannot
+    express.
 
     Attributes
     ----------
@@ -65,6 +66,8 @@ class Site:
     row_names : names of the row groups, each (device, label, row count)
     inject_p, inject_q : (interval, variable)
     load_p, load_q : (interval,), per-unit
+    spans
+        The position of each group of variables, such as a battery's ``charge``, within x.
     uncontrolled : (variable,), per-unit
         The set-points of the devices without coordination.
     either : pairs (a, b) of the starts of two groups of variables
@@ -115,46 +118,51 @@ class Site:
         load_q: Floats,
     ) -> "Site":
         """Combine devices into one site. The loads are (interval,) in per-unit."""
-        members = list(devices)
-        blocks = [device.block(horizon, base_mva) for device in members]
+        site_devices = list(devices)
+        blocks = [device.block(horizon, base_mva) for device in site_devices]
         count = horizon.interval_count
         empty = np.zeros(0)
 
-        def concatenate_field(attribute: str) -> Floats:
-            return np.concatenate([getattr(block, attribute) for block in blocks] or [empty])
+        def concatenate(arrays: Iterable[Floats]) -> Floats:
+            return np.concatenate(list(arrays) or [empty])
 
         *columns, width = accumulate((len(block.linear) for block in blocks), initial=0)
         *rows, height = accumulate((len(block.row_lower) for block in blocks), initial=0)
 
         def stack_columns(parts: list[sparse.csr_matrix]) -> sparse.csr_matrix:
-            corners = [(0, column, part) for column, part in zip(columns, parts, strict=True)]
-            return assemble_blocks(corners, (count, width)).tocsr()
+            submatrices = [(0, column, part) for column, part in zip(columns, parts, strict=True)]
+            return assemble_blocks(submatrices, (count, width)).tocsr()
 
         diagonal = [
             (row, column, block.matrix)
             for row, column, block in zip(rows, columns, blocks, strict=True)
         ]
-        spans, either, start = [], list[tuple[int, int]](), 0
+        spans, exclusive_pairs, start = [], list[tuple[int, int]](), 0
         min_runs: list[tuple[int, int]] = []
-        for device, block in zip(members, blocks, strict=True):
-            first = {group: start + k * count for k, group in enumerate(block.groups)}
-            spans += [Span(device.name, device.kind, *place) for place in first.items()]
-            either += [(first[forward], first[backward]) for forward, backward in block.either]
-            min_runs += [(first[group], length) for group, length in block.min_runs]
-            start += len(first) * count
+        for device, block in zip(site_devices, blocks, strict=True):
+            group_starts = {group: start + k * count for k, group in enumerate(block.groups)}
+            spans += [
+                Span(device.name, device.kind, *group_start) for group_start in group_starts.items()
+            ]
+            exclusive_pairs += [
+                (group_starts[forward], group_starts[backward])
+                for forward, backward in block.either
+            ]
+            min_runs += [(group_starts[group], length) for group, length in block.min_runs]
+            start += len(group_starts) * count
         return cls(
             name=SiteId(name),
             bus=bus,
-            quadratic=concatenate_field("quadratic"),
-            linear=concatenate_field("linear"),
-            lower=concatenate_field("lower"),
-            upper=concatenate_field("upper"),
+            quadratic=concatenate(block.quadratic for block in blocks),
+            linear=concatenate(block.linear for block in blocks),
+            lower=concatenate(block.lower for block in blocks),
+            upper=concatenate(block.upper for block in blocks),
             matrix=assemble_blocks(diagonal, (height, width)).tocsc(),
-            row_lower=concatenate_field("row_lower"),
-            row_upper=concatenate_field("row_upper"),
+            row_lower=concatenate(block.row_lower for block in blocks),
+            row_upper=concatenate(block.row_upper for block in blocks),
             row_names=tuple(
                 (device.name, label, length)
-                for device, block in zip(members, blocks, strict=True)
+                for device, block in zip(site_devices, blocks, strict=True)
                 for label, length in block.rows
             ),
             inject_p=stack_columns([block.inject_p for block in blocks]),
@@ -163,10 +171,10 @@ class Site:
             load_q=np.asarray(load_q, dtype=np.float64),
             spans=tuple(spans),
             uncontrolled=np.concatenate(
-                [device.uncontrolled(horizon, base_mva) for device in members] or [empty]
+                [device.uncontrolled(horizon, base_mva) for device in site_devices] or [empty]
             ),
-            either=tuple(either),
-            least=concatenate_field("least"),
+            either=tuple(exclusive_pairs),
+            least=concatenate(block.least for block in blocks),
             min_runs=tuple(min_runs),
         )
 
@@ -230,24 +238,24 @@ class Site:
         upper: float | Floats,
     ) -> "Site":
         """Return the site with further rows ``lower <= matrix x <= upper``, per-unit."""
-        (height, width), added = self.matrix.shape, matrix.shape[0]
-        parts = [(0, 0, self.matrix), (height, 0, matrix)]
+        (height, width), added_count = self.matrix.shape, matrix.shape[0]
+        submatrices = [(0, 0, self.matrix), (height, 0, matrix)]
         return replace(
             self,
-            matrix=assemble_blocks(parts, (height + added, width)).tocsc(),
-            row_lower=np.append(self.row_lower, np.broadcast_to(lower, added)),
-            row_upper=np.append(self.row_upper, np.broadcast_to(upper, added)),
-            row_names=(*self.row_names, (owner, label, added)),
+            matrix=assemble_blocks(submatrices, (height + added_count, width)).tocsc(),
+            row_lower=np.append(self.row_lower, np.broadcast_to(lower, added_count)),
+            row_upper=np.append(self.row_upper, np.broadcast_to(upper, added_count)),
+            row_names=(*self.row_names, (owner, label, added_count)),
         )
 
     def range_of(self, matrix: sparse.spmatrix) -> tuple[Floats, Floats]:
         """Return the minimum and maximum of ``matrix x`` within the bounds of x, (row,)."""
         rows = sparse.csr_matrix(matrix)
-        rising, falling = rows.maximum(0.0), rows.minimum(0.0)
-        rising.eliminate_zeros()
-        falling.eliminate_zeros()
-        least = rising @ self.lower + falling @ self.upper
-        return least, rising @ self.upper + falling @ self.lower
+        positive, negative = rows.maximum(0.0), rows.minimum(0.0)
+        positive.eliminate_zeros()
+        negative.eliminate_zeros()
+        minimum = positive @ self.lower + negative @ self.upper
+        return minimum, positive @ self.upper + negative @ self.lower
 
     def demand_p(self, x: Floats) -> Floats:
         """Return the active net demand of set-points x, (interval,), in per-unit."""

@@ -1,7 +1,8 @@
-"""Rules that involve several devices of a site: shared inverters and chargers, fuses, the grid.
+"""Constraints that couple the devices of one bus: inverters, chargers, fuses and grid use.
 
-:func:`build_site` joins the devices of one bus and adds these rules as linear rows, so that every
-scheme handles them like a device's own constraints. docs/device-models.md describes each rule.
+:func:`build_site` joins these devices into a site and adds these rules as linear rows, so that
+every solver handles them like a device's own constraints. docs/device-models.md describes each
+rule.
 """
 
 import math
@@ -126,7 +127,7 @@ def build_site(
     phases = tuple(device_phases(devices, load_phase).items())
     if load_phase or phases:
         site = replace(site, load_phase=load_phase, device_phases=phases)
-    own_row_count = len(site.row_lower)
+    device_row_count = len(site.row_lower)
     for inverter, members in behind_inverters(devices).items():
         if members:
             site = _with_inverter(site, inverter.name, members, inverter.s_max_mva / base)
@@ -143,7 +144,7 @@ def build_site(
             site = _with_grid_rule(site, device.name, "charge")
         if isinstance(device, Battery) and not device.discharge_to_grid:
             site = _with_grid_rule(site, device.name, "discharge")
-    return site if len(site.row_lower) == own_row_count else _with_feasible_fallback(site)
+    return site if len(site.row_lower) == device_row_count else _with_feasible_fallback(site)
 
 
 def _with_inverter(site: Site, inverter: str, members: Sequence[Device], rating: float) -> Site:
@@ -154,8 +155,8 @@ def _with_inverter(site: Site, inverter: str, members: Sequence[Device], rating:
     apothem = rating * math.cos(math.pi / CAPABILITY_SIDES)
     # The inverter clips even PV that cannot be curtailed on request.
     produced = active.maximum(0.0)
-    share = rating / np.maximum(produced @ site.lower, max(rating, 1e-300))
-    site = replace(site, lower=site.lower * (1.0 + produced.T @ (share - 1.0)))
+    clip_factor = rating / np.maximum(produced @ site.lower, max(rating, 1e-300))
+    site = replace(site, lower=site.lower * (1.0 + produced.T @ (clip_factor - 1.0)))
     sides = [math.cos(angle) * active + math.sin(angle) * reactive for angle in angles]
     return site.with_rows(inverter, "power of the inverter", sparse.vstack(sides), -np.inf, apothem)
 
@@ -180,10 +181,10 @@ def _with_grid_rule(site: Site, battery: str, group: str) -> Site:
     """
     sign = 1.0 if group == "charge" else -1.0
     flow, bound = -sign * site.inject_p, -sign * site.load_p
-    others = flow @ sparse.diags(1.0 - site.variables_of([battery]))
+    other_devices = flow @ sparse.diags(1.0 - site.variables_of([battery]))
     start = next(s.start for s in site.spans if (s.device, s.group) == (battery, group))
     power, upper = slice(start, start + site.interval_count), site.upper.copy()
-    upper[power] = np.clip(bound - site.range_of(others)[0], 0.0, upper[power])
+    upper[power] = np.clip(bound - site.range_of(other_devices)[0], 0.0, upper[power])
     condition = Condition(start, len(site.row_lower), bound)
     site = replace(site, upper=upper, conditions=(*site.conditions, condition))
     label = "import while charging" if group == "charge" else "export while discharging"
@@ -192,23 +193,25 @@ def _with_grid_rule(site: Site, battery: str, group: str) -> Site:
 
 def _with_feasible_fallback(site: Site) -> Site:
     """Move the uncontrolled set-points as little as possible to satisfy the site's constraints."""
-    fallback, activity = site.uncontrolled, site.matrix @ site.uncontrolled
-    excess = (activity - site.row_upper, site.row_lower - activity, fallback - site.upper)
-    if not len(fallback) or max(part.max() for part in excess) <= 1e-12:
+    setpoints, activity = site.uncontrolled, site.matrix @ site.uncontrolled
+    excess = (activity - site.row_upper, site.row_lower - activity, setpoints - site.upper)
+    if not len(setpoints) or max(part.max() for part in excess) <= 1e-12:
         return site
     from scipy.optimize import Bounds, LinearConstraint, milp  # slow to import and seldom needed
 
-    fallback = np.clip(fallback, site.lower, site.upper)
-    unit, activity = float(np.abs(fallback).max()) or 1.0, site.matrix @ fallback
+    setpoints = np.clip(setpoints, site.lower, site.upper)
+    scale, activity = float(np.abs(setpoints).max()) or 1.0, site.matrix @ setpoints
     rows = sparse.hstack([site.matrix, -site.matrix])
     result = milp(
-        np.ones(2 * len(fallback)),
-        bounds=Bounds(0.0, np.concatenate([site.upper - fallback, fallback - site.lower]) / unit),
+        np.ones(2 * len(setpoints)),
+        bounds=Bounds(
+            0.0, np.concatenate([site.upper - setpoints, setpoints - site.lower]) / scale
+        ),
         constraints=LinearConstraint(
-            rows, (site.row_lower - activity) / unit, (site.row_upper - activity) / unit
+            rows, (site.row_lower - activity) / scale, (site.row_upper - activity) / scale
         ),
     )
     if result.x is None:  # The planner reports which rows contradict each other.
         return site
-    raised, lowered = np.split(result.x * unit, 2)
-    return replace(site, uncontrolled=fallback + raised - lowered)
+    raised, lowered = np.split(result.x * scale, 2)
+    return replace(site, uncontrolled=setpoints + raised - lowered)

@@ -63,10 +63,10 @@ def windows_in(horizon: Horizon, start: int, end: int, *, is_daily: bool) -> tup
     count, windows = horizon.interval_count, []
     first_day = -2 - start * horizon.interval_minutes // MINUTES_A_DAY
     for day in range(first_day, first_day + horizon.minutes // MINUTES_A_DAY + 5):
-        opens, closes = horizon.days_later(start, day), horizon.days_later(end, day)
-        first, last = max(opens, 0), min(closes, count)
+        full_start, full_end = horizon.days_later(start, day), horizon.days_later(end, day)
+        first, last = max(full_start, 0), min(full_end, count)
         if first < last:
-            windows.append(Window(first, last, first - opens, closes - last))
+            windows.append(Window(first, last, first - full_start, full_end - last))
     return tuple(windows)
 
 
@@ -93,15 +93,15 @@ def window_findings(horizon: Horizon, start: int, end: int, *, is_daily: bool) -
 def _overnight(start: int, end: int, horizon: Horizon) -> str:
     """Return advice for a window of interval numbers that seems to cross midnight."""
     count, half = horizon.interval_count, horizon.interval_count // 2
-    beyond = end - count if end > count else end
-    is_overnight = half <= start < count and 0 < beyond <= half
+    end_next_day = end - count if end > count else end
+    is_overnight = half <= start < count and 0 < end_next_day <= half
     begins_at_midnight = horizon.start[11:16] == "00:00" and horizon.hours * count == 24.0
     if not (is_overnight and begins_at_midnight):
         return ""
     return (
         f"; for a window across midnight write times, {horizon.local_time(start):%H:%M} and "
-        f"{horizon.local_time(beyond):%H:%M}, or let the horizon begin at noon: then window_start "
-        f"is {start - half}, window_end {beyond + half}"
+        f"{horizon.local_time(end_next_day):%H:%M}, or let the horizon begin at noon: "
+        f"then window_start is {start - half}, window_end {end_next_day + half}"
     )
 
 

@@ -1,4 +1,7 @@
-"""Match the header of a table to known columns, in any spelling and with units."""
+"""Match the header of a table to known columns, in any spelling and with units.
+
+The stem of a header is its name without the unit: ``p_max`` for ``p_max_kw``.
+"""
 
 import re
 from collections.abc import Mapping, Sequence
@@ -15,14 +18,14 @@ from veilgrid.tables.units import Unit, factor, stem_and_unit, unit_of
 _TEXTS: Final = re.compile(
     "bus|kind|device|source|tier|region|participant|side|payer|payee|scenario|name|phases?|type"
 )
-"""The last words of the names of text columns."""
+"""The suffixes of the names of text columns."""
 _NO_UNITS: Final = ("", "-", "–")
 """The placeholders for "no unit" in a row of units."""
 _TIMES: Final = ("interval", "time", "date", "start", "end")
 """The time columns, whose cells are returned unchanged."""
 _KEYWORDS: Final = ("kind", "tier", "side")
 _SHARES: Final = re.compile("probability|reliability|weight|efficiency|share")
-"""The last words of the names of columns that hold fractions, which may also be in per cent."""
+"""The suffixes of the names of columns that hold fractions, which may also be in per cent."""
 _PRICES: Final = {
     "buy": "price",
     "sell": "price",
@@ -34,7 +37,7 @@ _PRICES: Final = {
 }
 """The unit kinds of the price columns."""
 IF_MISSING: Final = {
-    "sell": "what feeding in earns; add it, or write sell = 0 under [tariff] in scenario.toml"
+    "sell": "add the export price, or write sell = 0 under [tariff] in scenario.toml"
 }
 """The remedies for columns that users often omit."""
 
@@ -46,14 +49,15 @@ class TableSchema:
     Attributes
     ----------
     required, optional
-        The column names. The last word of a name is its unit, so ``capacity_kw`` is returned in kW.
+        The column names. The suffix of a name is its unit, so ``capacity_kw`` is returned in kW.
     names
         Further columns that are named after a bus, a device or a scenario.
     unit
-        The unit in which the columns ``names`` are returned, such as ``MW``.
+        The unit in which the ``entity_columns`` are returned, such as ``MW``.
     written
         The default unit of the file's cells by column, such as ``{"buy": "EUR/kWh"}``, with ``*``
-        for all of ``names``. It applies unless the header or the cell states a non-standard unit.
+        for all ``entity_columns``. It applies unless the header or the cell states a non-standard
+        unit.
     also
         Aliases by column, such as ``{"interval": ("time", "timestamp")}``.
     hours
@@ -82,15 +86,15 @@ class TableSchema:
 
     @cached_property
     def named(self) -> frozenset[str]:
-        """The ``names`` as a set, because there may be thousands of them."""
+        """The ``entity_columns`` as a set, because there may be thousands of them."""
         return frozenset(self.names)
 
     def is_text(self, column: str) -> bool:
         """Return whether a column holds text."""
-        last = column.rpartition("_")[2]
+        suffix = column.rpartition("_")[2]
         if column in self.named:
             return False
-        return column in _TIMES or column in self.texts or _TEXTS.fullmatch(last) is not None
+        return column in _TIMES or column in self.texts or _TEXTS.fullmatch(suffix) is not None
 
     def is_keyword(self, column: str) -> bool:
         """Return whether a column holds keywords, which are accepted in any letter case."""
@@ -103,10 +107,10 @@ class TableSchema:
         if column in _PRICES:
             codes = frozenset({self.currency.upper()} if self.currency else ())
             return Unit(_PRICES[column], Decimal(1), codes)
-        last = column.rpartition("_")[2]
-        if _SHARES.fullmatch(last) or column.endswith("_per_hour"):
+        suffix = column.rpartition("_")[2]
+        if _SHARES.fullmatch(suffix) or column.endswith("_per_hour"):
             return unit_of("share")
-        return unit_of(last) if "_" in column and len(last) > 1 and last != "min" else None
+        return unit_of(suffix) if "_" in column and len(suffix) > 1 and suffix != "min" else None
 
     def written_unit_of(self, column: str) -> Unit | None:
         """Return the default unit of a column's cells in the file."""
@@ -169,8 +173,8 @@ class HeaderMatcher:
     def __init__(self, schema: TableSchema) -> None:
         self.wanted = schema
         self.names = {name: name for name in schema.known()}
-        for column, others in schema.also.items():
-            self.names |= {other: column for other in others if other not in self.names}
+        for column, aliases in schema.also.items():
+            self.names |= {alias: column for alias in aliases if alias not in self.names}
         self.folded: dict[str, set[str]] = {}
         self.stems: dict[str, set[str]] = {}
         for name, column in self.names.items():
@@ -185,23 +189,23 @@ class HeaderMatcher:
         if cell in self.names:
             return [HeaderMatch(self.names[cell])]
         stem, unit = stem_and_unit(cell)
-        short = fold_name(stem)
+        key = fold_name(stem)
         if unit is not None:
-            candidates = self.folded.get(short, set()) | self.stems.get(short, set())
+            candidates = self.folded.get(key, set()) | self.stems.get(key, set())
             matches = [
                 HeaderMatch(
                     column, unit, FOLDED if fold_name(cell) == fold_name(column) else OTHER_UNIT
                 )
                 for column in candidates
-                if self._has_unit(column, unit, short)
+                if self._has_unit(column, unit, key)
             ]
             if matches:
                 return matches
-        short = fold_name(cell)
-        for spelling in (short, *_names_with_unit(cell)):
+        key = fold_name(cell)
+        for spelling in (key, *_names_with_unit(cell)):
             if spelling in self.folded:
                 return [HeaderMatch(column, None, FOLDED) for column in self.folded[spelling]]
-        return [HeaderMatch(column, None, NO_UNIT) for column in self.stems.get(short, ())]
+        return [HeaderMatch(column, None, NO_UNIT) for column in self.stems.get(key, ())]
 
     def _has_unit(self, column: str, unit: Unit, stem: str) -> bool:
         """Return whether a column accepts a unit that does not contradict its own name."""
@@ -215,13 +219,13 @@ class HeaderMatcher:
     def header_row(self, rows: Sequence[Line]) -> tuple[int, tuple[int, int]]:
         """Return the index of the header row, and its numbers of required and known columns."""
         best, counts = 0, (0, 0)
-        for at, (_, cells) in enumerate(rows[:HEAD_ROWS]):
-            columns = {place.column for cell in cells if cell for place in self.places(cell)}
+        for index, (_, cells) in enumerate(rows[:HEAD_ROWS]):
+            columns = {match.column for cell in cells if cell for match in self.places(cell)}
             required = sum(column in columns for column in self.wanted.required)
             score = required, len(columns)
             # A comment may also name columns, in which case the header is the row below it.
             if score > counts or (score == counts > (0, 0) and rows[best][1][0].startswith("#")):
-                best, counts = at, score
+                best, counts = index, score
             filled = len(cells) - cells.count("")
             is_complete = required == len(self.wanted.required) and 2 * len(columns) > filled
             if is_complete and not cells[0].startswith("#"):
@@ -230,16 +234,16 @@ class HeaderMatcher:
 
     def units_below(self, header: Sequence[str], below: Sequence[str]) -> Sequence[str]:
         """Return the row below the header if it is a row of units, and an empty list otherwise."""
-        numbers: list[str] = []
-        names: list[str] = []
+        numeric_cells: list[str] = []
+        text_cells: list[str] = []
         for name, cell in zip(header, below, strict=False):
-            places = self.places(name) if name else []
-            is_text = all(self.wanted.is_text(place.column) for place in places)
-            (names if is_text else numbers).append(cell.strip("[]()"))
-        units = [unit_of(cell) for cell in numbers if cell not in _NO_UNITS]
+            matches = self.places(name) if name else []
+            is_text = all(self.wanted.is_text(match.column) for match in matches)
+            (text_cells if is_text else numeric_cells).append(cell.strip("[]()"))
+        units = [unit_of(cell) for cell in numeric_cells if cell not in _NO_UNITS]
         if units:
             return below if None not in units else []
-        return below if any(numbers) and all(cell in _NO_UNITS for cell in names) else []
+        return below if any(numeric_cells) and all(cell in _NO_UNITS for cell in text_cells) else []
 
     def columns(
         self,
@@ -256,22 +260,26 @@ class HeaderMatcher:
         error_count = len(notes.findings)
         columns: dict[int, Column] = {}
         unitless: dict[str, str] = {}
-        for column, (at, place) in self._match_header(here, header, notes).items():
-            below = units[at].strip("[]()") if at < len(units) else ""
-            unit = self._unit(f"{here}, column {header[at]}", column, place, below, notes)
-            if place.kind == NO_UNIT and unit is None:
-                unitless[column] = header[at]
+        for column, (position, match) in self._match_header(here, header, notes).items():
+            unit_text = units[position].strip("[]()") if position < len(units) else ""
+            unit = self._unit(f"{here}, column {header[position]}", column, match, unit_text, notes)
+            if match.kind == NO_UNIT and unit is None:
+                unitless[column] = header[position]
                 continue
-            columns[at] = Column(at, column, unit, is_known=True)
-            if fold_name(stem_and_unit(header[at])[0]) not in fold_name(column):
-                notes.remark(f"{here}, column {header[at]}", f"is read as {column}")
+            columns[position] = Column(position, column, unit, is_known=True)
+            if fold_name(stem_and_unit(header[position])[0]) not in fold_name(column):
+                notes.remark(f"{here}, column {header[position]}", f"is read as {column}")
         columns |= {
-            at: Column(at, cell) for at, cell in enumerate(header) if cell and at not in columns
+            position: Column(position, cell)
+            for position, cell in enumerate(header)
+            if cell and position not in columns
         }
         is_complete = self._check_missing(here, columns, unitless, notes)
         _check_nameless(here, header, body, is_complete, notes)
         return (
-            [columns[at] for at in sorted(columns)] if len(notes.findings) == error_count else None
+            [columns[position] for position in sorted(columns)]
+            if len(notes.findings) == error_count
+            else None
         )
 
     def _unit(
@@ -285,8 +293,8 @@ class HeaderMatcher:
             problem = f"has one unit in its name and {below} below"
             notes.fault(here, problem, "correct one of the two")
             return None
-        written = self.wanted.written_unit_of(column) if place.unit in (None, name_unit) else None
-        unit, target_unit = row_unit or written or place.unit, self.wanted.unit_of(column)
+        file_unit = self.wanted.written_unit_of(column) if place.unit in (None, name_unit) else None
+        unit, target_unit = row_unit or file_unit or place.unit, self.wanted.unit_of(column)
         if unit and target_unit and factor(unit, target_unit, self.wanted.hours) is None:
             notes.fault(here, f"is in a unit that {column} cannot have", "correct the unit")
         return unit
@@ -295,30 +303,30 @@ class HeaderMatcher:
         self, here: str, header: Sequence[str], notes: Notes
     ) -> dict[str, tuple[int, HeaderMatch]]:
         """Return the best matching header cell for each column of the schema."""
-        claims: dict[str, list[tuple[int, HeaderMatch]]] = {}
+        candidates_by_column: dict[str, list[tuple[int, HeaderMatch]]] = {}
         exact = {self.names[cell] for cell in header if cell in self.names}
-        for at, cell in enumerate(header):
-            places = self.places(cell) if cell else []
-            if len(places) > 1:
-                places = [place for place in places if place.column not in exact]
-            if len(places) > 1:
-                names = " or ".join(sorted(place.column for place in places))
+        for position, cell in enumerate(header):
+            matches = self.places(cell) if cell else []
+            if len(matches) > 1:
+                matches = [match for match in matches if match.column not in exact]
+            if len(matches) > 1:
+                names = " or ".join(sorted(match.column for match in matches))
                 notes.fault(f"{here}, column {cell}", f"may be {names}", "write one of these names")
                 continue
-            for place in places:
+            for match in matches:
                 # Two spellings of a standard column are duplicates, but an exact member name
                 # excludes others.
-                if place.kind == EXACT or not {place.column} & exact & set(self.wanted.names):
-                    claims.setdefault(place.column, []).append((at, place))
-        for column, candidates in claims.items():
-            kind = max(FOLDED, min(place.kind for _, place in candidates))
-            candidates[:] = [candidate for candidate in candidates if candidate[1].kind <= kind]
+                if match.kind == EXACT or not {match.column} & exact & set(self.wanted.names):
+                    candidates_by_column.setdefault(match.column, []).append((position, match))
+        for column, candidates in candidates_by_column.items():
+            quality = max(FOLDED, min(match.kind for _, match in candidates))
+            candidates[:] = [candidate for candidate in candidates if candidate[1].kind <= quality]
             if len(candidates) > 1:
-                spelt = {header[at] for at, _ in candidates}
-                listed = f": {' and '.join(sorted(spelt))}" if len(spelt) > 1 else ""
+                spellings = {header[position] for position, _ in candidates}
+                listed = f": {' and '.join(sorted(spellings))}" if len(spellings) > 1 else ""
                 problem = f"is listed more than once{listed}"
                 notes.fault(f"{here}, column {column}", problem, "keep one of them")
-        return {column: candidates[0] for column, candidates in claims.items()}
+        return {column: candidates[0] for column, candidates in candidates_by_column.items()}
 
     def _check_missing(
         self, here: str, columns: Mapping[int, Column], unitless: Mapping[str, str], notes: Notes
@@ -337,7 +345,7 @@ class HeaderMatcher:
             advice = suggest_name(name, unknown).replace("did you mean", "is it written as column")
             advice = advice or IF_MISSING.get(name, "")
             if name in unitless:
-                advice = f"column {unitless[name]} says no unit: write {name}"
+                advice = f"column {unitless[name]} has no unit: write {name}"
             for other in unknown:
                 stem, unit = stem_and_unit(other)
                 if unit and fold_name(stem) in (fold_name(name), fold_name(stem_and_unit(name)[0])):
@@ -347,7 +355,7 @@ class HeaderMatcher:
 
 
 def _names_with_unit(cell: str) -> list[str]:
-    """Return the folded names that a header can mean if its unit is part of the column's name.
+    """Return the case-folded names that a header can mean if its unit is part of the column's name.
 
     ``r (Ohm/km)`` and ``r_ohm_per_km (Ohm/km)`` both mean ``r_ohm_per_km``.
     """
@@ -365,11 +373,11 @@ def _check_nameless(
     here: str, header: Sequence[str], body: Sequence[Line], is_complete: bool, notes: Notes
 ) -> None:
     """Report columns that have cells but no name, except those after the last name."""
-    last = max((at for at, cell in enumerate(header) if cell), default=0)
-    for at, cell in enumerate(header):
-        if cell or not any(len(cells) > at and cells[at] for _, cells in body):
+    last = max((position for position, cell in enumerate(header) if cell), default=0)
+    for position, cell in enumerate(header):
+        if cell or not any(len(cells) > position and cells[position] for _, cells in body):
             continue
-        if not is_complete or 0 < at < last:
-            notes.fault(here, f"column {at + 1} has no name", "name it, or leave it out")
-        elif at == 0:
+        if not is_complete or 0 < position < last:
+            notes.fault(here, f"column {position + 1} has no name", "name it, or leave it out")
+        elif position == 0:
             notes.remark(here, "column 1 has no name and is not read")

@@ -96,9 +96,9 @@ def normalise_numbers(
     examples: dict[str, tuple[str, str]] = {}
     replacements = []
     for column, column_marks in zip(columns, marks, strict=True):
-        seen = column_marks or file_marks or ({"."} if separator == "," else set())
+        assumed_marks = column_marks or file_marks or ({"."} if separator == "," else set())
         replacements.append(
-            _normalise_column(column, seen, bool(column_marks or file_marks), examples)
+            _normalise_column(column, assumed_marks, bool(column_marks or file_marks), examples)
         )
     for text, value in examples.values():
         notes.remark(file, f"{text!r} is read as {value}")
@@ -107,12 +107,12 @@ def normalise_numbers(
 
 def _settle_units(columns: Sequence[Numbers]) -> None:
     """Give columns without a fixed unit that of a header, or else that of a cell."""
-    free = [column for column in columns if column.is_free]
+    unitless = [column for column in columns if column.is_free]
     group_units: dict[str, Unit] = {}
-    for column in free:
+    for column in unitless:
         if column.unit:
             group_units.setdefault(column.group, column.unit)
-    for column in free:
+    for column in unitless:
         for unit in column.units_in_cells():
             group_units.setdefault(column.group, unit)
         column.wanted = group_units.get(column.group)
@@ -123,38 +123,40 @@ def _normalise_column(
 ) -> dict[str, str]:
     """Return the canonical text of a column's cells, and add examples for warnings."""
     scale = _factor(column.unit, column) or Decimal(1)
-    plain = [text for text in column.texts if is_canonical(text)]
-    replacements = {text: _multiply(text, scale) for text in plain} if scale != 1 else {}
+    canonical = [text for text in column.texts if is_canonical(text)]
+    replacements = {text: _multiply(text, scale) for text in canonical} if scale != 1 else {}
     if column.is_free and column.unit is None and any(u.size != 1 for u in column.units_in_cells()):
-        reason = "stands without a unit, and other cells of the column have one"
+        reason = "has no unit, but other cells of the column have one"
         replacements = {
-            text: InvalidCell.of(text, f"{text} {reason}") for text in plain if float(text)
+            text: InvalidCell.of(text, f"{text} {reason}") for text in canonical if float(text)
         }
     for text, numeral in column.noncanonical.items():
-        reading = _choose_reading(text, numeral, marks, is_evident)
+        interpretation = _choose_reading(text, numeral, marks, is_evident)
         cell_scale = scale if numeral.unit is None else _factor(numeral.unit, column)
-        if isinstance(reading, InvalidCell):
-            replacements[text] = reading
+        if isinstance(interpretation, InvalidCell):
+            replacements[text] = interpretation
         elif cell_scale is None:
-            problem = f"is {text!r}, which is no unit of column {column.name}"
+            problem = f"is {text!r}, which has the wrong unit for column {column.name}"
             replacements[text] = InvalidCell.of(text, problem)
         else:
-            replacements[text] = _multiply(reading, cell_scale)
+            replacements[text] = _multiply(interpretation, cell_scale)
             if numeral.unit or numeral.with_point != numeral.with_comma:
-                kind, value = ("unit", replacements[text]) if numeral.unit else ("mark", reading)
+                kind, value = (
+                    ("unit", replacements[text]) if numeral.unit else ("mark", interpretation)
+                )
                 if text != value:
                     examples.setdefault(kind, (text, value))
     return replacements
 
 
 def _choose_reading(text: str, numeral: Numeral, marks: set[str], is_evident: bool) -> str:
-    """Choose between the two readings of a number."""
+    """Choose between the interpretations of a number with decimal point and decimal comma."""
     point, comma = numeral.with_point, numeral.with_comma
     if not (point and comma) or point == comma:
         return point or comma
     if len(marks) == 1 and (is_evident or "." in point):
         return point if "." in marks else comma
-    reason = "other cells have both marks" if len(marks) > 1 else "no other cell tells which"
+    reason = "other cells use both decimal marks" if len(marks) > 1 else "no other cell shows which"
     problem = (
         f"is {text!r}, which is {point} or {comma}, and {reason}: write one of the two in full"
     )
@@ -168,8 +170,8 @@ def _factor(unit: Unit | None, column: Numbers) -> Decimal | None:
     if unit.kind == "money" and column.wanted.kind.startswith("price"):
         # In a price column, 120.50 € states the currency, and the column states the denominator.
         money = Unit("money", unit.size, column.wanted.currencies)
-        is_whole = unit.size == 1 and factor(unit, money) is not None
-        return _factor(column.unit, column) if is_whole else None
+        is_main_currency_unit = unit.size == 1 and factor(unit, money) is not None
+        return _factor(column.unit, column) if is_main_currency_unit else None
     return factor(unit, column.wanted, column.hours)
 
 

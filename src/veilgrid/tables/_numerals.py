@@ -21,7 +21,7 @@ _THOUSANDS: Final = r"\d+|[1-9]\d{{0,2}}(?:(?P<mark>[{}' ])(?:\d{{2,3}}(?P=mark)
 _WITH_POINT: Final = re.compile(rf"(?P<whole>{_THOUSANDS.format(',')})?(?:\.(?P<decimals>\d*))?")
 _WITH_COMMA: Final = re.compile(rf"(?P<whole>{_THOUSANDS.format('.')})?(?:,(?P<decimals>\d*))?")
 _PLAIN: Final[dict[int, int | str]] = {
-    **{code: code - 0xFEE0 for code in range(0xFF01, 0xFF5F)},  # full-width signs
+    **{code: code - 0xFEE0 for code in range(0xFF01, 0xFF5F)},  # full-width characters
     **dict.fromkeys(map(ord, "−–—‒"), "-"),
     **dict.fromkeys(map(ord, "’‘`´"), "'"),
 }
@@ -34,8 +34,8 @@ class Numeral:
     Attributes
     ----------
     with_point, with_comma
-        The number if the decimal mark is a point, and if it is a comma. An impossible reading is
-        empty.
+        The number if the decimal mark is a point, and if it is a comma. It is empty if the text is
+        invalid with that mark.
     unit
         The unit that is written in the cell.
     """
@@ -66,7 +66,7 @@ def numeral_of(text: str) -> Numeral | None:
     point, comma = (
         digits and f"{sign}{digits}{exponent}"
         for digits in (
-            _reading(rule, match["body"].rstrip()) for rule in (_WITH_POINT, _WITH_COMMA)
+            _reading(pattern, match["body"].rstrip()) for pattern in (_WITH_POINT, _WITH_COMMA)
         )
     )
     return Numeral(point, comma, unit) if point or comma else None
@@ -76,5 +76,5 @@ def _reading(rule: re.Pattern[str], body: str) -> str:
     match = rule.fullmatch(body)
     if match is None:
         return ""
-    whole = re.sub(r"\D", "", match["whole"] or "")
-    return f"{whole or '0'}.{match['decimals']}" if match["decimals"] else whole
+    integer_part = re.sub(r"\D", "", match["whole"] or "")
+    return f"{integer_part or '0'}.{match['decimals']}" if match["decimals"] else integer_part

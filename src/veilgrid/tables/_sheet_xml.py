@@ -53,13 +53,17 @@ def scan_workbook(archive: zipfile.ZipFile) -> dict[str, SheetDetails]:
         link.get("Id"): "xl/" + link.get("Target", "").removeprefix("/xl/")
         for _, link in _elements(archive, "xl/_rels/workbook.xml.rels")
     }
-    percent = _percent_styles(archive) if "xl/styles.xml" in names else {}
-    book = [(tag, _attributes(element)) for tag, element in _elements(archive, "xl/workbook.xml")]
+    percent_styles = _percent_styles(archive) if "xl/styles.xml" in names else {}
+    workbook_entries = [
+        (tag, _attributes(element)) for tag, element in _elements(archive, "xl/workbook.xml")
+    ]
     # Programs that write formulas without computing them store 0 and ask for a recalculation.
-    is_stale = any(entry.get("fullCalcOnLoad") in ("1", "true") for _, entry in book)
+    is_stale = any(entry.get("fullCalcOnLoad") in ("1", "true") for _, entry in workbook_entries)
     return {
-        entry["name"]: _scan_xlsx_sheet(archive, paths[entry["id"]], percent, is_stale=is_stale)
-        for tag, entry in book
+        entry["name"]: _scan_xlsx_sheet(
+            archive, paths[entry["id"]], percent_styles, is_stale=is_stale
+        )
+        for tag, entry in workbook_entries
         if tag == "sheet" and paths.get(entry.get("id")) in names
     }
 
@@ -165,18 +169,18 @@ def _scan_ods_row(row: Element, lines: range, details: SheetDetails) -> None:
         if "value-type" not in attributes and "formula" not in attributes:
             continue
         details.height, details.width = lines.stop - 1, max(details.width, columns.stop)
-        down, across = (
+        row_span, column_span = (
             int(attributes.get(f"number-{side}-spanned", 1)) for side in ("rows", "columns")
         )
-        if down > 1 or across > 1:
+        if row_span > 1 or column_span > 1:
             details.merged.append(
-                (range(lines[0], lines[0] + down), range(columns[0], columns[0] + across))
+                (range(lines[0], lines[0] + row_span), range(columns[0], columns[0] + column_span))
             )
-        text, shown = "", "".join(cell.itertext()).strip()
+        text, displayed = "", "".join(cell.itertext()).strip()
         if "error" in attributes.values() or (
-            "formula" in attributes and shown.startswith(("#", "Err:"))
+            "formula" in attributes and displayed.startswith(("#", "Err:"))
         ):
-            text = shown or "#VALUE!"
+            text = displayed or "#VALUE!"
         elif "value-type" not in attributes and not len(cell):
             text = NOT_COMPUTED
         elif attributes.get("value-type") == "percentage":

@@ -33,7 +33,9 @@ _SIGNED_NUMBER: Final = re.compile(r"[+-](\d+\.?\d*|\.\d+)([eE][+-]?\d+)?")
 _LINE: Final = re.compile(r"[^\r\n]+(?:\r\n?|\n)?|\r\n?|\n")
 PART: Final = 2**20
 Line = tuple[int, list[str]]
+"""A row's one-based number in the file, and its cells."""
 Counts = tuple[int, int]
+"""The numbers of required and of known columns that a candidate header row has."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -77,11 +79,11 @@ def decompress(file: str, data: bytes, notes: Notes) -> bytes | None:
         return data
     content, rows, cells, problem = bytearray(), 0, 0, ""
     try:
-        with gzip.open(io.BytesIO(data)) as packed:  # It may have been written in several pieces.
-            while not problem and (part := packed.read(PART)):
-                content += part
-                rows += max(part.count(b"\n"), part.count(b"\r"))
-                cells += max(part.count(separator.encode()) for separator in SEPARATORS)
+        with gzip.open(io.BytesIO(data)) as stream:  # It may have been written in several pieces.
+            while not problem and (chunk := stream.read(PART)):
+                content += chunk
+                rows += max(chunk.count(b"\n"), chunk.count(b"\r"))
+                cells += max(chunk.count(separator.encode()) for separator in SEPARATORS)
                 if len(content) > UNPACKED_MAX:
                     problem = TOO_LARGE
                 elif rows > UNPACKED_ROWS_MAX:
@@ -102,22 +104,26 @@ def separator_of(text: str, header_row: Callable[[Sequence[Line]], tuple[int, Co
     known. If no column is known, the separator is the one that gives most rows the same width;
     the result is empty if none splits the rows.
     """
-    start = "".join(islice(_lines(text), HEAD_ROWS))
-    best, chosen = ((0, 0), HEADER_MAX), ""
-    regular: dict[str, int] = {}
+    first_lines = "".join(islice(_lines(text), HEAD_ROWS))
+    best, best_separator = ((0, 0), HEADER_MAX), ""
+    equal_width_counts: dict[str, int] = {}
     for separator in SEPARATORS:
-        rows = list(_rows("", start, separator, Notes(), is_strict=False))
+        rows = list(_rows("", first_lines, separator, Notes(), is_strict=False))
         if rows:
-            at, counts = header_row(rows)
-            if (counts, len(rows[at][1])) > best:
-                best, chosen = (counts, len(rows[at][1])), separator
+            header_index, counts = header_row(rows)
+            if (counts, len(rows[header_index][1])) > best:
+                best, best_separator = (counts, len(rows[header_index][1])), separator
             widths = Counter(len(cells) for _, cells in rows if len(cells) > 1)
-            regular[separator] = max(widths.values(), default=0)
-    most = max(regular.values(), default=0)
-    if chosen or most < 2:
-        return chosen
+            equal_width_counts[separator] = max(widths.values(), default=0)
+    highest_count = max(equal_width_counts.values(), default=0)
+    if best_separator or highest_count < 2:
+        return best_separator
     # Decimal commas split rows regularly too, so the comma comes last.
-    return next(separator for separator in "\t;,|" if regular.get(separator, 0) >= 0.9 * most)
+    return next(
+        separator
+        for separator in "\t;,|"
+        if equal_width_counts.get(separator, 0) >= 0.9 * highest_count
+    )
 
 
 def _lines(text: str) -> Iterator[str]:
@@ -162,8 +168,8 @@ def _explain_csv_error(error: str) -> tuple[str, str]:
     if "field limit" in error:
         return "has a cell of more than 100,000 characters", "is this a table?"
     if "end of data" in error:
-        return "a quote opens here and is not closed", 'close it, or write "" for a quote in a text'
-    return "has a quote in the middle of a cell", 'write "" for a quote in a text'
+        return "a quote opens here and is not closed", 'close it, or write "" for a literal quote'
+    return "has a quote in the middle of a cell", 'write "" for a literal quote'
 
 
 def _swallows_rows(cells: Sequence[str], separator: str) -> bool:

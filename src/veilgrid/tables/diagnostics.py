@@ -1,4 +1,7 @@
-"""Collect validation errors and warnings, and format parts of their messages."""
+"""Collect validation errors and warnings, and format parts of their messages.
+
+A ``Finding`` is one error or warning: its location, the problem and advice on how to fix it.
+"""
 
 import difflib
 import re
@@ -11,7 +14,7 @@ REPEATS_FROM = 4
 
 
 class Notes:
-    """Validation errors (``findings``) and warnings (``remarks``), in the order of discovery."""
+    """A collector of validation errors and warnings, in the order of discovery."""
 
     def __init__(self) -> None:
         self.findings: list[Finding] = []

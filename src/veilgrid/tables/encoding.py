@@ -13,8 +13,8 @@ _KINDS: Final = {
     b"%PDF": "a PDF",
     b"PAR1": "a Parquet file",
     b"SQLite": "a database",
-    b"\x89PNG": "a picture",
-    b"\xff\xd8\xff": "a picture",
+    b"\x89PNG": "an image",
+    b"\xff\xd8\xff": "an image",
     b"BZh": "compressed with bzip2",
     b"\xfd7zXZ": "compressed with xz",
     b"7z\xbc\xaf": "a 7z archive",
@@ -45,9 +45,9 @@ def decode_text(file: str, data: bytes, notes: Notes) -> str | None:
     UTF-8 and UTF-16 are distinguished by byte-order marks and zero bytes. Any other file is read as
     Windows-1252 with a warning, provided that its words are plausible in that code page.
     """
-    for head, kind in _KINDS.items():
-        if data.startswith(head):
-            notes.fault(file, f"is no text but {kind}", SAVE_AS_TEXT)
+    for signature, kind in _KINDS.items():
+        if data.startswith(signature):
+            notes.fault(file, f"is not a text file but {kind}", SAVE_AS_TEXT)
             return None
     encoding = next(
         (name for mark, name in _MARKS if data.startswith(mark)), _detect_without_bom(data)
@@ -56,13 +56,13 @@ def decode_text(file: str, data: bytes, notes: Notes) -> str | None:
         text = data.decode(encoding)
     except UnicodeDecodeError as error:
         line = data[: error.start].count(b"\n") + 1
-        western = _decode_windows_1252(data) if encoding == "utf-8" else "is not UTF-8 text"
-        if isinstance(western, str):
-            notes.fault(f"{file} row {line}", western, SAVE_AS_TEXT)
+        fallback = _decode_windows_1252(data) if encoding == "utf-8" else "is not UTF-8 text"
+        if isinstance(fallback, str):
+            notes.fault(f"{file} row {line}", fallback, SAVE_AS_TEXT)
             return None
-        text, sample = western
+        text, sample = fallback
         problem = f"is read as Windows-1252 text, {quote_text(sample)} for example"
-        notes.remark(f"{file} row {line}", problem, f"if that is not the word, {SAVE_AS_TEXT}")
+        notes.remark(f"{file} row {line}", problem, f"if that looks wrong, {SAVE_AS_TEXT}")
     if "\0" in text:
         notes.fault(file, "holds NUL characters: it is not UTF-8 text", SAVE_AS_TEXT)
         return None
@@ -88,13 +88,13 @@ def _detect_without_bom(data: bytes) -> str:
 def _decode_windows_1252(data: bytes) -> tuple[str, str] | str:
     """Decode Windows-1252 and return the text with a sample word, or the reason for failure."""
     if re.search(rb"[A-Za-z][\xc3-\xc5][\x80-\xbf]([A-Za-z,;\s]|$)", data):
-        return "is not UTF-8 text, other rows are"
+        return "is not UTF-8 text, although other rows are"
     text = data.decode("cp1252", errors="replace")
     has_control_characters = any(
         letter < " " and letter not in "\t\r\n\f" for letter in text[:10_000]
     )
     if "\ufffd" in text or has_control_characters or _OTHER_CODE_PAGE.search(text):
-        return "is not UTF-8 text, and its code page cannot be told"
+        return "is not UTF-8 text, and its code page cannot be determined"
     match = re.search(r"[^\s,;\t|\"]*[^\x00-\x7f][^\s,;\t|\"]*", text)
     return text, match[0] if match else ""
 

@@ -58,8 +58,8 @@ def sheet_of_json(file: str, text: str, notes: Notes) -> Sheet | None:
     if len(header) > _COLUMNS_MAX:
         notes.fault(file, f"has records with more than {_COLUMNS_MAX} different keys")
         return None
-    known = PlainCells()
-    rows = [[known[_as_text(record.get(key))] for key in header] for record in records]
+    normalised = PlainCells()
+    rows = [[normalised[_as_text(record.get(key))] for key in header] for record in records]
     return Sheet("", ",", list(enumerate([header, *rows], 1)))
 
 
@@ -77,8 +77,8 @@ def _find_series(value: Any, path: str, depth: int) -> Iterator[tuple[str, _Reco
     if records := _keyed_by_time(value) or _parallel_lists(value):
         yield path, [unit | record for record in records]
         return
-    for key, inner in value.items():
-        for name, nested_records in _find_series(inner, f"{path}.{key}".lstrip("."), depth + 1):
+    for key, child in value.items():
+        for name, nested_records in _find_series(child, f"{path}.{key}".lstrip("."), depth + 1):
             yield name, [unit | record for record in nested_records] if unit else nested_records
 
 
@@ -91,13 +91,13 @@ def _is_record(item: Any) -> bool:
 
 
 def _keyed_by_time(value: dict[Any, Any]) -> _Records:
-    def has_time_keys(inner: object) -> bool:
-        return isinstance(inner, dict) and bool(_TIME_KEY.match(str(next(iter(inner), ""))))
+    def has_time_keys(child: object) -> bool:
+        return isinstance(child, dict) and bool(_TIME_KEY.match(str(next(iter(child), ""))))
 
     columns = {"value": value} if has_time_keys(value) else value
     records: dict[str, dict[str, Any]] = {}
-    for name, inner in columns.items():
-        for time, item in inner.items() if has_time_keys(inner) else ():
+    for name, child in columns.items():
+        for time, item in child.items() if has_time_keys(child) else ():
             cells = _flatten(item) if isinstance(item, dict) else {str(name): item}
             records.setdefault(time, {"time": time}).update(cells)
     return list(records.values())
@@ -105,11 +105,11 @@ def _keyed_by_time(value: dict[Any, Any]) -> _Records:
 
 def _parallel_lists(value: dict[Any, Any]) -> _Records:
     lists = {
-        str(key): inner
-        for key, inner in value.items()
-        if isinstance(inner, list) and len(inner) > 1 and not isinstance(inner[0], dict | list)
+        str(key): child
+        for key, child in value.items()
+        if isinstance(child, list) and len(child) > 1 and not isinstance(child[0], dict | list)
     }
-    if len(lists) < 2 or len({len(inner) for inner in lists.values()}) > 1:
+    if len(lists) < 2 or len({len(child) for child in lists.values()}) > 1:
         return []
     return [dict(zip(lists, row, strict=True)) for row in zip(*lists.values(), strict=True)]
 
@@ -118,7 +118,7 @@ def _flatten(record: dict[str, Any]) -> dict[str, Any]:
     flat: dict[str, Any] = {}
     for key, value in record.items():
         if isinstance(value, dict):
-            flat |= {f"{key}.{name}": inner for name, inner in value.items()}
+            flat |= {f"{key}.{name}": child for name, child in value.items()}
         else:
             flat[key] = value
     return flat

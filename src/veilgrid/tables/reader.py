@@ -88,9 +88,9 @@ class Cells(Mapping[str, str]):
 
     def __getitem__(self, column: str) -> str:
         """Return a cell in its canonical form."""
-        at, new = self._columns[column]
-        text = self._texts[at]
-        return new.get(text, text)
+        position, replacements = self._columns[column]
+        text = self._texts[position]
+        return replacements.get(text, text)
 
     def written(self, column: str) -> str:
         """Return a cell as it is written in the file, for use in messages."""
@@ -101,7 +101,7 @@ class Cells(Mapping[str, str]):
         replacements = self._columns[column][1]
         replacements |= {
             **new,
-            **{text: new[now] for text, now in replacements.items() if now in new},
+            **{text: new[current] for text, current in replacements.items() if current in new},
         }
 
     def __iter__(self) -> Iterator[str]:
@@ -153,8 +153,8 @@ class Table:
     def numbers(self, column: str) -> NDArray[np.float64]:
         """Return the numbers of a column, (row,); NaN where a cell holds none."""
         texts = [row.cells[column] for row in self.rows]
-        known = {text: number(text)[0] for text in set(texts)}
-        values = np.array([known[text] for text in texts], dtype=np.float64)
+        value_by_text = {text: number(text)[0] for text in set(texts)}
+        values = np.array([value_by_text[text] for text in texts], dtype=np.float64)
         return np.where(np.isfinite(values), values, np.nan)
 
     def at(self, line: int, column: str) -> str:
@@ -174,16 +174,15 @@ def read_table(
     """Read a table; ``None`` if not even the header is usable.
 
     ``required`` and ``optional`` name the columns. Alternatively, ``required`` is a complete
-    :class:`TableSchema` schema. ``track`` wraps the iteration over the rows, for example to show
-    progress.
+    :class:`TableSchema`. ``track`` wraps the iteration over the rows, for example to show progress.
     """
     if isinstance(required, TableSchema):
         schema = required
     else:
         schema = TableSchema(required=required, optional=optional)
-    finder = HeaderMatcher(schema)
-    sheet = read_sheet(file, data, finder, notes)
-    return None if sheet is None else table_of(file, sheet, finder, notes, track=track)
+    matcher = HeaderMatcher(schema)
+    sheet = read_sheet(file, data, matcher, notes)
+    return None if sheet is None else table_of(file, sheet, matcher, notes, track=track)
 
 
 def table_of(
@@ -198,18 +197,18 @@ def table_of(
 ) -> Table | None:
     """Interpret the cells of a sheet; ``header_at`` is the index of the header if it is known.
 
-    A table that ``is_dated`` may cover more than is needed. Its malformed rows are kept, with
-    cells that report the error when they are read as numbers.
+    A table with timestamps (``has_timestamps``) may cover more than is needed. Its malformed rows
+    are kept, with cells that report the error when they are read as numbers.
     """
     schema = finder.wanted
-    at = finder.header_row(sheet.rows)[0] if header_at is None else header_at
-    line, header = sheet.rows[at]
-    _check_above(file, sheet.rows[: at + 1], notes)
+    header_position = finder.header_row(sheet.rows)[0] if header_at is None else header_at
+    line, header = sheet.rows[header_position]
+    _check_above(file, sheet.rows[: header_position + 1], notes)
     if len(header) > HEADER_MAX:
         problem = f"has {len(header)} columns, at most {HEADER_MAX}"
         notes.fault(f"{file} row {line}", problem)
         return None
-    body = sheet.rows[at + 1 :]
+    body = sheet.rows[header_position + 1 :]
     units = finder.units_below(header, body[0][1]) if body else []
     if units:
         notes.remark(f"{file} row {body[0][0]}", "is read as the units of the columns")
@@ -217,31 +216,35 @@ def table_of(
     columns = finder.columns(f"{file} row {line}", header, units, body, notes)
     if columns is None:
         return None
-    names = [
+    text_positions = [
         column.position for column in columns if column.is_known and schema.is_text(column.name)
     ]
     has_comments = any(not cells[0].startswith("#") for _, cells in body)
     data = _without_comments(file, header, track(body), notes, has_comments=has_comments)
     if is_dated:
-        rows = list(_with_deferred_errors(columns, names, data))
+        rows = list(_with_deferred_errors(columns, text_positions, data))
     else:
-        rows = list(_well_formed(file, columns, names, data, notes))
-    numbers = _numbers(columns, rows, schema)
-    texts = normalise_numbers(file, list(numbers.values()), sheet.separator, notes)
-    new = dict(zip(numbers, texts, strict=True))
+        rows = list(_well_formed(file, columns, text_positions, data, notes))
+    numeric_columns = _numbers(columns, rows, schema)
+    canonical_texts = normalise_numbers(
+        file, list(numeric_columns.values()), sheet.separator, notes
+    )
+    replacements = dict(zip(numeric_columns, canonical_texts, strict=True))
     for column in columns:
         if column.is_known and schema.is_keyword(column.name):
             keywords = {cells[column.position] for _, cells in rows}
-            new[column.position] = {text: keyword(text) for text in keywords}
-    places = {column.name: (column.position, new.get(column.position, {})) for column in columns}
+            replacements[column.position] = {text: keyword(text) for text in keywords}
+    cell_lookup = {
+        column.name: (column.position, replacements.get(column.position, {})) for column in columns
+    }
     return Table(
         file,
         tuple(column.name for column in columns),
-        tuple(Row(line, Cells(cells, places)) for line, cells in rows),
+        tuple(Row(line, Cells(cells, cell_lookup)) for line, cells in rows),
         line,
-        {column.name: column.wanted for column in numbers.values() if column.wanted},
+        {column.name: column.wanted for column in numeric_columns.values() if column.wanted},
         frozenset(column.name for column in columns if is_kilo(column.unit)),
-        frozenset(column.name for column in numbers.values() if column.is_energy_per_row()),
+        frozenset(column.name for column in numeric_columns.values() if column.is_energy_per_row()),
     )
 
 
@@ -260,13 +263,15 @@ def read_sheet(
             return sheet_of_json(file, text, notes)
         return sheet_of(file, text, separator_of(text, finder.header_row), notes)
     sheets = sheets_of(file, content, notes)
-    counts = [finder.header_row(sheet.rows)[1] for sheet in sheets]
-    best = [sheet for sheet, count in zip(sheets, counts, strict=True) if count == max(counts)]
+    scores = [finder.header_row(sheet.rows)[1] for sheet in sheets]
+    best = [sheet for sheet, score in zip(sheets, scores, strict=True) if score == max(scores)]
     if not best:
         return None
-    if len(best) > 1 and any(max(counts)):
-        names = " and ".join(sheet.name for sheet in best)
-        notes.fault(file, f"has such a table in the sheets {names}", "keep one of them")
+    if len(best) > 1 and any(max(scores)):
+        sheet_names = " and ".join(sheet.name for sheet in best)
+        notes.fault(
+            file, f"has a matching table in each of the sheets {sheet_names}", "keep one of them"
+        )
         return None
     if len(sheets) > 1:
         notes.remark(file, f"is read from sheet {best[0].name}; others are not")
@@ -275,17 +280,19 @@ def read_sheet(
 
 def _check_above(file: str, rows: Sequence[Line], notes: Notes) -> None:
     """Warn that rows above the header are not read, and reject them if they look like data."""
-    *above, (head, header) = rows
+    *above, (header_line, header) = rows
     titles = [(line, cells) for line, cells in above if not cells[0].startswith(("sep=", "#"))]
     for line, cells in titles:
         filled = [cell for cell in cells if cell]
         if len(filled) >= max(3, len(header) - 1) and any(cell[0].isdigit() for cell in filled):
-            problem = f"holds data above the header, which is row {head}"
+            problem = f"holds data above the header, which is row {header_line}"
             notes.fault(f"{file} row {line}", problem, "move the header up")
             return
     if titles:
         subject = "the row" if len(titles) == 1 else f"{len(titles)} rows"
-        notes.remark(f"{file} row {head}", f"is the header; {subject} above it is no data")
+        notes.remark(
+            f"{file} row {header_line}", f"is the header; the reader skips {subject} above it"
+        )
 
 
 def _without_comments(
@@ -299,11 +306,11 @@ def _without_comments(
         first = cells[0]
         if first.startswith("#") and has_comments and not SPREADSHEET_ERROR.fullmatch(first):
             if any(cells[1:]) and not re.match("#+ ", first):
-                notes.remark(f"{file} row {line}", f"is no data but a comment: {quote_text(first)}")
+                notes.remark(f"{file} row {line}", f"is skipped as a comment: {quote_text(first)}")
         elif first.startswith("```") and not any(cells[1:]):
-            notes.remark(f"{file} row {line}", f"is no data: {quote_text(first)}")
+            notes.remark(f"{file} row {line}", f"is skipped: {quote_text(first)}")
         elif first == header[0] and list(filter(None, cells)) == list(filter(None, header)):
-            notes.remark(f"{file} row {line}", "is the header once more and no data")
+            notes.remark(f"{file} row {line}", "repeats the header and is skipped")
         else:
             yield line, cells
 
@@ -311,8 +318,8 @@ def _without_comments(
 def _length_error(cells: Sequence[str], width: int) -> tuple[str, str] | None:
     """Return problem and remedy if a row has too many or too few cells."""
     if len(cells) > width and any(cells[width:]):
-        count = max(at for at, cell in enumerate(cells, 1) if cell)
-        advice = "a text or number with a comma in it needs quotes, decimals a point"
+        count = max(position for position, cell in enumerate(cells, 1) if cell)
+        advice = "put a cell that contains a comma in quotes, and use a decimal point"
         return f"has {count} cells, the header has {width}", advice
     if len(cells) < width:
         advice = "an empty cell still needs its comma"
@@ -323,18 +330,22 @@ def _length_error(cells: Sequence[str], width: int) -> tuple[str, str] | None:
 def _well_formed(
     file: str, columns: Sequence[Column], names: Sequence[int], body: Iterable[Line], notes: Notes
 ) -> Iterator[Line]:
-    """Reject rows of the wrong length, totals, and error values in the text columns ``names``."""
+    """Reject rows of the wrong length, totals, and error values in text columns."""
     width = 1 + max(column.position for column in columns)
     titles = {column.position: column.name for column in columns}
     for line, cells in body:
         if error := _length_error(cells, width):
             notes.fault(f"{file} row {line}", *error)
-        elif any(TOTALS.fullmatch(cells[at]) for at in names):
+        elif any(TOTALS.fullmatch(cells[position]) for position in names):
             notes.fault(f"{file} row {line}", "is a row of totals", "leave it out")
-        elif broken := [at for at in names if SPREADSHEET_ERROR.fullmatch(cells[at])]:
-            where = f"{file} row {line}, column {titles[broken[0]]}"
+        elif error_positions := [
+            position for position in names if SPREADSHEET_ERROR.fullmatch(cells[position])
+        ]:
+            where = f"{file} row {line}, column {titles[error_positions[0]]}"
             notes.fault(
-                where, f"is {quote_text(cells[broken[0]])}", "correct it in the spreadsheet"
+                where,
+                f"is {quote_text(cells[error_positions[0]])}",
+                "correct it in the spreadsheet",
             )
         else:
             yield line, cells
@@ -354,7 +365,7 @@ def _with_deferred_errors(
         padded = [*cells, *[""] * width][:width]
         if not needed <= len(cells) < width:
             cell = InvalidCell.of(f"<{error[0]}>", f"is in a row that {error[0]}: {error[1]}")
-            padded = [text if at in names else cell for at, text in enumerate(padded)]
+            padded = [text if position in names else cell for position, text in enumerate(padded)]
         yield line, padded
 
 
@@ -368,7 +379,7 @@ def _numbers(
             dict.fromkeys(cells[column.position] for _, cells in rows),
             column.unit,
             schema.unit_of(column.name),
-            "alike" if column.name in schema.alike else column.name,
+            "same unit" if column.name in schema.alike else column.name,
             schema.hours,
         )
         for column in columns
@@ -387,14 +398,14 @@ def check_unknown_columns(table: Table, known: Sequence[str], notes: Notes) -> N
             suggest_name(name, absent),
         )
         stem = fold_name(stem_and_unit(re.sub(r"\s*[\[(].*", "", name))[0])
-        same = [column for column in absent if fold_name(stem_and_unit(column)[0]) == stem]
-        if same and stem != fold_name(name):
-            problem = f"is unknown: {same[0]} cannot be converted from this unit"
-            notes.fault(location, problem, f"convert the values and call the column {same[0]}")
+        same_stem = [column for column in absent if fold_name(stem_and_unit(column)[0]) == stem]
+        if same_stem and stem != fold_name(name):
+            problem = f"is unknown: {same_stem[0]} cannot be converted from this unit"
+            notes.fault(location, problem, f"convert the values and call the column {same_stem[0]}")
         elif suggestion:
             notes.fault(location, "is unknown", suggestion)
         else:
-            notes.remark(location, "is ignored: the format knows no such column")
+            notes.remark(location, "is ignored: the format has no such column")
 
 
 def number(text: str) -> tuple[float, str]:
@@ -415,13 +426,13 @@ def number(text: str) -> tuple[float, str]:
 def quantity(value: object) -> tuple[float, Unit | None]:
     """Read a single number with an optional unit, such as ``"2,5 ct/kWh"``; NaN if it is none.
 
-    A number with two readings is taken to have a decimal mark, not a thousands mark.
+    In an ambiguous number such as 1.250, the mark is taken as a decimal mark.
     """
     numeral = None if isinstance(value, bool) else numeral_of(str(value))
     if numeral is None:
         return math.nan, None
-    readings = [float(text) for text in (numeral.with_point, numeral.with_comma) if text]
-    return min(readings, key=abs), numeral.unit
+    interpretations = [float(text) for text in (numeral.with_point, numeral.with_comma) if text]
+    return min(interpretations, key=abs), numeral.unit
 
 
 def figure(value: float | None) -> str:

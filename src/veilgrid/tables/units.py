@@ -93,11 +93,11 @@ def unit_of(text: str) -> Unit | None:
         return Unit(_SIZES[symbol][0], Decimal(_SIZES[symbol][1]))
     price = _PRICE.fullmatch(symbol)
     if price is None:
-        of_power = _PRICE_OF_POWER.fullmatch(symbol)
-        money = _money(of_power[1] if of_power else symbol)
-        if money is None or of_power is None:
+        power_price = _PRICE_OF_POWER.fullmatch(symbol)
+        money = _money(power_price[1] if power_price else symbol)
+        if money is None or power_price is None:
             return money
-        size = money.size / Decimal(_SIZES[of_power[2]][1])
+        size = money.size / Decimal(_SIZES[power_price[2]][1])
         return Unit("price of power", size, money.currencies)
     money = _money({"c": "ct", "rp.": "rp"}.get(price[1], price[1])) or Unit(
         "money", Decimal(1), frozenset({price[1].upper()})
@@ -155,8 +155,8 @@ def stem_and_unit(name: str) -> tuple[str, Unit | None]:
         unit = unit_of("".join(words[-count:]))
         if unit is not None:
             stem = words[:-count]
-            is_filled = len(stem) > 1 and stem[-1].casefold() == "in"
-            return "_".join(stem[:-1] if is_filled else stem), unit
+            ends_with_in = len(stem) > 1 and stem[-1].casefold() == "in"
+            return "_".join(stem[:-1] if ends_with_in else stem), unit
     return name, None
 
 

@@ -32,16 +32,18 @@ def sheets_of(file: str, data: bytes, notes: Notes) -> list[Sheet]:
         details = _inspect(file, data, notes)
         if details is None:
             return []
-        book = CalamineWorkbook.from_filelike(io.BytesIO(data))
+        workbook = CalamineWorkbook.from_filelike(io.BytesIO(data))
         sheets = []
-        for entry in book.sheets_metadata:
+        for entry in workbook.sheets_metadata:
             if entry.visible == SheetVisibleEnum.Visible and "WorkSheet" in str(entry.typ):
-                sheet = book.get_sheet_by_name(entry.name)
-                cells, left = (sheet.iter_rows(), sheet.start[1]) if sheet.start else (iter(()), 0)
-                rows = _rows(cells, left, details.get(entry.name, SheetDetails()))
+                sheet = workbook.get_sheet_by_name(entry.name)
+                cells, first_column = (
+                    (sheet.iter_rows(), sheet.start[1]) if sheet.start else (iter(()), 0)
+                )
+                rows = _rows(cells, first_column, details.get(entry.name, SheetDetails()))
                 sheets.append(Sheet(entry.name, "", rows))
     except (CalamineError, *_UNREADABLE):
-        notes.fault(file, "is a zip archive, but no workbook that can be read", SAVE_AS_TEXT)
+        notes.fault(file, "is a zip archive, but not a readable workbook", SAVE_AS_TEXT)
         return []
     if not any(sheet.rows for sheet in sheets):
         notes.fault(file, "is empty")
@@ -68,10 +70,10 @@ def _inspect(file: str, data: bytes, notes: Notes) -> dict[str, SheetDetails] | 
 
 def _rows(cells: Iterator[list[Any]], left: int, details: SheetDetails) -> list[Line]:
     """Return the rows that are not empty, all equally wide, from the first column in use."""
-    known = PlainCells()
+    normalised = PlainCells()
     rows = {}
     for line, values in enumerate(cells, 1):
-        texts = [known[_as_text(value)] for value in values]
+        texts = [normalised[_as_text(value)] for value in values]
         if any(texts):
             rows[line] = [""] * left + texts
     for (line, column), text in details.texts.items():
