@@ -248,7 +248,7 @@ def test_prices_that_end_early_are_estimated_or_shorten_the_day() -> None:
     np.testing.assert_array_equal(two_days.buy, np.tile(PRICE, 2))
     assert "those of 24 hours earlier are used" in warnings(two_days)
     for settings in ('interval_count = 48\n[tariff]\nmissing = "reject"', "interval_count = 72"):
-        with pytest.raises(ScenarioError, match="intervals are there"):
+        with pytest.raises(ScenarioError, match="intervals are present"):
             read(settings, tariff__csv=text)
     short = read(tariff__csv=text.removesuffix(lines[-1]))
     assert short.horizon.interval_count == 23
@@ -366,7 +366,7 @@ def test_fees_that_were_meant_as_cents_give_a_warning(fees, is_doubtful) -> None
 def test_an_error_in_a_guessed_register_names_the_guess() -> None:
     lines = "".join(f"{DAY} {hour:02}:00,{0.3 + hour / 1000:.3f}\n" for hour in range(24))
     text = "time,Consumption (kWh)\n" + lines
-    with pytest.raises(ScenarioError, match=r"because it never falls.*cumulative = false"):
+    with pytest.raises(ScenarioError, match=r"because it never decreases.*cumulative = false"):
         meter(text)
     assert load_kw(meter(text, "cumulative = false"))[0] == pytest.approx(0.3)
 

@@ -117,8 +117,9 @@ def test_rules_survive_writing_and_reading_and_the_fallback_keeps_them(rule: str
     site = scenario.day().sites[1]
     for copy in (Scenario.from_files(scenario.files()), Scenario.from_tables(scenario.tables())):
         other = copy.day().sites[1]
-        for part in ("lower", "upper", "least", "row_lower", "row_upper"):
+        for part in ("lower", "upper", "row_lower", "row_upper"):
             np.testing.assert_array_equal(getattr(other, part), getattr(site, part))
+        np.testing.assert_array_equal(other.least, site.least)
         assert (other.matrix != site.matrix).nnz == 0
     if rule != "limits by interval":  # Uncontrolled devices ignore connection limits.
         activity = site.matrix @ site.uncontrolled

@@ -429,8 +429,8 @@ def test_costs_are_imported_or_reported_as_omitted() -> None:
     assert gen.cost_linear == 50.0
     assert set(scenario.buy) == set(scenario.sell) == {33.0}
     remarks = "\n".join(map(str, scenario.remarks))
-    assert "pwl_cost 0 of gen 0: one mean price" in remarks
-    assert "poly_cost 1 of load 0: not taken over" in remarks
+    assert "pwl_cost 0 of gen 0: the segments are replaced by their mean price" in remarks
+    assert "poly_cost 1 of load 0: not imported" in remarks
 
 
 def test_each_bus_keeps_its_own_limits() -> None:
@@ -567,7 +567,7 @@ def test_a_net_in_kilowatts_is_converted() -> None:
     assert scenario.load_p_mw[2, 0] == 2.0
     voltages = [values[0] for values in _magnitudes(scenario).values()]
     assert voltages == pytest.approx(expected, abs=1e-7)
-    assert "piecewise_linear_cost 0: not taken over" in "\n".join(map(str, scenario.remarks))
+    assert "piecewise_linear_cost 0: not imported" in "\n".join(map(str, scenario.remarks))
 
 
 def test_reading_a_net_gives_the_tables_back() -> None:
@@ -625,5 +625,5 @@ def test_profile_columns_name_elements_by_index_and_unknown_ones_are_rejected(tm
     wrong = {"day.csv": f"interval,load 77\n{hours}"}
     result, out = _run_import(tmp_path / "again", _net(), wrong)
     assert result.exit_code == 2
-    assert "is no element of the net" in result.stderr
+    assert "is not an element of the net" in result.stderr
     assert not out.exists()

@@ -118,8 +118,8 @@ def test_times_without_a_date_hold_on_every_day(day: str, days: int, are_ends: b
         (["2026-05-04 00:00", "soon"], "is 'soon', a time is needed"),
         (["13/04/2026 00:00", "04/13/2026 00:30"], "day first in some rows"),
         (["2026-05-04 00:10", "2026-05-04 00:40"], "do not fit them"),
-        (["2026-05-04 00:00", "2026-05-04 00:30"], "2 of 48 intervals are there, missing: 2026"),
-        (["2026-03-29 02:00", "2026-03-29 03:00"], "which the clocks leave out"),
+        (["2026-05-04 00:00", "2026-05-04 00:30"], "2 of 48 intervals are present, missing: 2026"),
+        (["2026-03-29 02:00", "2026-03-29 03:00"], "which daylight saving skips"),
     ],
 )
 def test_invalid_times_are_reported(rows: list[str], problem: str) -> None:
@@ -133,7 +133,7 @@ def test_the_repeated_hour_in_unordered_rows_is_rejected() -> None:
     labels = list(times("2025-10-26", 30).strftime("%Y-%m-%d %H:%M"))
     labels[0], labels[9] = labels[9], labels[0]
     tariff = "time,buy,sell\n" + "".join(f"{time},80,40\n" for time in labels)
-    with pytest.raises(ScenarioError, match="which the clocks show twice"):
+    with pytest.raises(ScenarioError, match="which occurs twice that day"):
         scenario_of("2025-10-26", tariff)
 
 

@@ -58,18 +58,20 @@ def files_of_tables(tables: Mapping[str, pd.DataFrame]) -> dict[str, bytes]:
     ScenarioError
         If an entry is not a DataFrame or not a table of the format.
     """
-    known = [name.removesuffix(".toml").removesuffix(".csv") for name in FILES]
+    table_names = [name.removesuffix(".toml").removesuffix(".csv") for name in FILES]
     files: dict[str, bytes] = {}
-    findings: list[Finding] = []
+    errors: list[Finding] = []
     for table_name, table in tables.items():
-        if table_name not in known:
-            findings.append(
-                Finding(f"table {table_name}", "is unknown", suggest_name(str(table_name), known))
+        if table_name not in table_names:
+            errors.append(
+                Finding(
+                    f"table {table_name}", "is unknown", suggest_name(str(table_name), table_names)
+                )
             )
         elif not isinstance(table, pd.DataFrame):
-            findings.append(Finding(f"table {table_name}", "is not a pandas DataFrame"))
+            errors.append(Finding(f"table {table_name}", "is not a pandas DataFrame"))
         elif table_name == "scenario" and "value" not in table.columns:
-            findings.append(Finding("table scenario", "has no column value"))
+            errors.append(Finding("table scenario", "has no column value"))
         elif table_name == "scenario":
             pairs = table["value"].dropna().items()
             lines = [toml_line(str(key), value) for key, value in pairs]
@@ -77,6 +79,6 @@ def files_of_tables(tables: Mapping[str, pd.DataFrame]) -> dict[str, bytes]:
         else:
             has_index = table.index.name is not None
             files[f"{table_name}.csv"] = table.to_csv(index=has_index, lineterminator="\n").encode()
-    if findings:
-        raise ScenarioError(findings)
+    if errors:
+        raise ScenarioError(errors)
     return files

@@ -16,10 +16,10 @@ _CAUSES: Final = (
         "write / instead, or put the text in single quotes: '…'",
     ),
     (r"=\s*(True|False)\b", "has a capital letter", "write true or false"),
-    (r'=\s*"[^"]*$', "has a quote that is not closed", 'texts stand in double quotes: "…"'),
-    (r"=\s*\d+[.,:\-/]\d+[.,:\-/]", "has a date without quotes", 'write it as a text: "…"'),
-    (r"=\s*[+-]?[\d.]+\s*[^\W\d]", "has a unit behind its number", "leave it out"),
-    (r"=\s*[^\W\d]", "has a text without quotes", 'texts stand in double quotes: "…"'),
+    (r'=\s*"[^"]*$', "has a quote that is not closed", 'put strings in double quotes: "…"'),
+    (r"=\s*\d+[.,:\-/]\d+[.,:\-/]", "has a date without quotes", 'write it as a string: "…"'),
+    (r"=\s*[+-]?[\d.]+\s*[^\W\d]", "has a unit after its number", "leave it out"),
+    (r"=\s*[^\W\d]", "has a text without quotes", 'put strings in double quotes: "…"'),
     (r"=\s*(#|$)", "has no value", "write one, or leave the line out"),
     (r"^[^=]*$", "has no = between key and value", 'e.g. currency = "EUR"'),
 )
@@ -51,5 +51,5 @@ def parse_toml(file: str, text: str, notes: Notes) -> dict[str, Any] | None:
                     break
     if len(notes.findings) == error_count or "'''" in text or '"""' in text:
         del notes.findings[error_count:]
-        notes.fault(file, f"is not valid TOML: {reason}", 'texts stand in double quotes: "…"')
+        notes.fault(file, f"is not valid TOML: {reason}", 'put strings in double quotes: "…"')
     return None

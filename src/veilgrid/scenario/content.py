@@ -11,7 +11,10 @@ from veilgrid.grid.network import Floats, Network
 
 @dataclass(frozen=True, kw_only=True)
 class Content:
-    """The fields of a :class:`~veilgrid.scenario.scenario.Scenario`, where they are documented."""
+    """The fields of a :class:`~veilgrid.scenario.scenario.Scenario`, where they are documented.
+
+    ``buy`` and ``sell`` are the import and export prices. ``remarks`` holds the reader's warnings.
+    """
 
     name: str
     description: str = ""

@@ -60,7 +60,7 @@ def may_be_input(name: str) -> bool:
 
 
 def unused_files(files: Iterable[str], known: Sequence[str]) -> list[str]:
-    """Return the files that look like tables but are none of the ``known`` ones."""
+    """Return the files that look like tables but are none of the standard ones."""
     tables = [
         name for name in files if may_be_input(name) and name.casefold().endswith(_TABLE_SUFFIXES)
     ]
@@ -75,12 +75,12 @@ def _suggest_spelling(name: str, known: Sequence[str]) -> str:
 
 def _match_file_name(name: str, known: Sequence[str]) -> tuple[str, str] | None:
     """Return the ``known`` file that a name refers to, and the unit in the name."""
-    ending = _ENDINGS.search(name)
-    if ending is None or ending.end() < len(name) or not ending.start():
+    extension = _ENDINGS.search(name)
+    if extension is None or extension.end() < len(name) or not extension.start():
         return None
-    meaning = _match_title(name[: ending.start()], known)
+    match = _match_title(name[: extension.start()], known)
     is_json = name.casefold().endswith(".json")
-    return None if meaning and is_json and meaning[0].endswith(".toml") else meaning
+    return None if match and is_json and match[0].endswith(".toml") else match
 
 
 def _match_title(title: str, known: Sequence[str]) -> tuple[str, str] | None:
@@ -102,9 +102,9 @@ def match_files(files: Mapping[str, bytes], known: Sequence[str], notes: Notes) 
             if file not in tables:
                 tables[file] = candidate
             elif tables[file].name == file:
-                notes.remark(candidate.name, f"is not read: {file} is")
+                notes.remark(candidate.name, f"is not read, because {file} is used")
             else:
-                problem = f"holds the same as {tables[file].name}"
+                problem = f"holds the same table as {tables[file].name}"
                 notes.fault(candidate.name, problem, "keep one of the two")
     return tables
 
@@ -114,17 +114,22 @@ def _tables_in(
 ) -> Iterator[tuple[str, File]]:
     """Yield the tables in a file: the file itself, or the sheets of a scenario workbook."""
     match = _match_file_name(name, known)
-    is_book = is_workbook(data) and (match is None or match[0].endswith(".toml"))
-    if not is_book:
+    is_scenario_workbook = is_workbook(data) and (match is None or match[0].endswith(".toml"))
+    if not is_scenario_workbook:
         if match is not None:
             yield match[0], File(name, data, match[1])
         elif _suggest_spelling(name, known):
-            notes.fault(name, "is no file of the format", _suggest_spelling(name, known))
+            notes.fault(
+                name, "is not a file of the scenario format", _suggest_spelling(name, known)
+            )
         return
     for sheet in sheets_of(name, data, notes):
         match = _match_title(sheet.name, known)
         if match is None:
-            notes.remark(f"{name} sheet {sheet.name}", "is not read: it is no table of the format")
+            notes.remark(
+                f"{name} sheet {sheet.name}",
+                "is not read: it is not a table of the scenario format",
+            )
         else:
             is_settings = match[0].endswith(".toml")
             text = _sheet_to_toml(sheet) if is_settings else _sheet_to_csv(sheet)

@@ -29,8 +29,8 @@ def open_scenario(path: str | Path = BUNDLED_DAY, *, best_effort: bool = False) 
         if str(path) in bundled:
             folder = bundled[str(path)]
         elif folder.suffix.casefold() == ".xlsx" and folder.is_file():
-            book = {folder.name: folder.read_bytes()}
-            return Scenario.from_files(book, best_effort=best_effort)
+            workbook = {folder.name: folder.read_bytes()}
+            return Scenario.from_files(workbook, best_effort=best_effort)
         elif folder.is_file():
             advice = "give the folder that holds scenario.toml and the CSV files"
             raise ScenarioError([Finding(str(path), "is a file, not a scenario folder", advice)])

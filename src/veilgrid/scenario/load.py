@@ -1,4 +1,7 @@
-"""Read the files of a scenario folder into domain objects, collecting all errors at once."""
+"""Read the files of a scenario folder into domain objects, collecting all errors at once.
+
+The draft (:class:`~veilgrid.scenario.partial.PartialScenario`) holds what has been read so far.
+"""
 
 import math
 from collections.abc import Mapping
@@ -31,7 +34,7 @@ REQUIRED_FILES = {
     "branches.csv": "lists the branches; to plan without a network, leave out the voltage limits",
     "devices.csv": "lists the devices; a header alone is enough if there are none",
     "load_p_mw.csv": "holds the active load of each bus",
-    "load_q_mvar.csv": "holds the reactive load of each bus; load_power_factor may stand for it",
+    "load_q_mvar.csv": "holds the reactive load of each bus; load_power_factor can replace it",
     "tariff.csv": "holds the prices at the substation",
 }
 DEVICE_SERIES_FILES = ("available_mw.csv", "heat_mw.csv")
@@ -50,20 +53,20 @@ def read_files(
     -------
     The fields of a Scenario, or ``None`` if there is an error; and all errors and warnings.
     """
-    reading = _start_reading(files, best_effort=best_effort)
-    parts, horizon, count = _read_tables(reading), reading.horizon, reading.priced_intervals
-    if parts or horizon is None or "interval_count" in reading.settings:
-        return parts, reading.notes
+    draft = _start_reading(files, best_effort=best_effort)
+    scenario_fields, horizon, count = _read_tables(draft), draft.horizon, draft.priced_intervals
+    if scenario_fields or horizon is None or "interval_count" in draft.settings:
+        return scenario_fields, draft.notes
     if count >= SHORTENED_SHARE_MIN * horizon.interval_count:
         shorter = _start_reading(files, best_effort=best_effort)
         shorter.horizon = replace(horizon, interval_count=count)
-        if parts := _read_tables(shorter):
+        if scenario_fields := _read_tables(shorter):
             end, full_count = horizon.local_time(count), horizon.interval_count
             problem = f"ends at {end:%H:%M}, so {count} of {full_count} intervals are planned"
             advice = "add the prices of the day before to have the rest estimated"
             shorter.notes.remark(shorter.files["tariff.csv"].name, problem, advice)
-            return parts, shorter.notes
-    return None, reading.notes
+            return scenario_fields, shorter.notes
+    return None, draft.notes
 
 
 def _start_reading(files: Mapping[str, bytes], *, best_effort: bool) -> PartialScenario:
@@ -81,15 +84,15 @@ def _start_reading(files: Mapping[str, bytes], *, best_effort: bool) -> PartialS
     )
     if SETTINGS_FILE in tables and SETTINGS_FILE not in files:
         settings = read_settings(tables[SETTINGS_FILE].data, notes)
-    reading = PartialScenario(tables, notes, best_effort, settings, unused_files=unused)
+    draft = PartialScenario(tables, notes, best_effort, settings, unused_files=unused)
     if SETTINGS_FILE in tables:
-        reading.horizon = horizon_of(settings, notes)
+        draft.horizon = horizon_of(settings, notes)
     for table, entries in sources.items():
-        _add_sources(reading, tables, table, entries, files)
+        _add_sources(draft, tables, table, entries, files)
     for name in unused:
         advice = f'to use it, rename it or write file = "{name}" in a section of {SETTINGS_FILE}'
-        notes.remark(name, "is not read: it is no table of the format", advice)
-    return reading
+        notes.remark(name, "is not read: it is not a table of the scenario format", advice)
+    return draft
 
 
 def _add_sources(
@@ -145,7 +148,7 @@ def _read_tables(reading: PartialScenario) -> dict[str, Any] | None:
         return None
     if load_p is None or load_q is None or reading.buses is None or reading.branches is None:
         return None
-    parts = {
+    scenario_fields = {
         "name": reading.settings["name"],
         "description": reading.settings.get("description", ""),
         "horizon": reading.horizon,
@@ -158,8 +161,8 @@ def _read_tables(reading: PartialScenario) -> dict[str, Any] | None:
         "sell": tariff[1],
         "contracts": contracts,
     }
-    check_plausible(parts, reading)
-    return None if notes.findings else parts
+    check_plausible(scenario_fields, reading)
+    return None if notes.findings else scenario_fields
 
 
 def _check_required_files(reading: PartialScenario) -> None:
@@ -190,9 +193,9 @@ def _read_network(reading: PartialScenario) -> None:
 
 def _default_slack_bus(reading: PartialScenario) -> None:
     """Use the bus of kind ``slack`` as the substation if the settings do not name one."""
-    marked = [str(bus.name) for bus in reading.buses or () if bus.kind == "slack"]
-    if len(marked) == 1:
-        reading.settings.setdefault("slack_bus", marked[0])
+    slack_buses = [str(bus.name) for bus in reading.buses or () if bus.kind == "slack"]
+    if len(slack_buses) == 1:
+        reading.settings.setdefault("slack_bus", slack_buses[0])
 
 
 def _warn_of_unit_override(reading: PartialScenario) -> None:
@@ -200,5 +203,5 @@ def _warn_of_unit_override(reading: PartialScenario) -> None:
     unit = reading.settings.get("power_unit", "MW")
     names = [file.name for file in reading.files.values() if file.unit.lower() in ("mw", "mvar")]
     if unit != "MW" and names:
-        problem = f"is {unit}: so are {format_names(names)} read, whatever their names end with"
+        problem = f"is {unit}: it overrides the unit in the names of {format_names(names)}"
         reading.notes.remark(f"{SETTINGS_FILE} key power_unit", problem)

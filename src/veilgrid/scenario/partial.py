@@ -1,4 +1,8 @@
-"""The state that the readers of a scenario's files share, and their access to its tables."""
+"""The state that the readers of a scenario's files share, and their access to its tables.
+
+A member is a customer of the community. A source is one file of a time series table, with the
+options from its section of ``scenario.toml``; a part is a set of its rows with one time axis.
+"""
 
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
@@ -52,6 +56,8 @@ class PartialScenario:
         For each table of the format, the (first) file that holds it.
     is_best_effort
         True if devices may require more energy than they can get.
+    places
+        By file, the alignment of its rows with the intervals.
     sources, downloads
         The sections of the settings for each table, and the files that they name.
     parts
@@ -86,12 +92,12 @@ class PartialScenario:
         if file not in self.files:
             return None
         # Line data ignore power_unit.
-        known = () if file == "branches.csv" else (*required, *optional)
-        written = {column: self._configured_unit(column) for column in known}
+        columns = () if file == "branches.csv" else (*required, *optional)
+        file_units = {column: self._configured_unit(column) for column in columns}
         schema = TableSchema(
             required=required,
             optional=optional,
-            written={column: unit for column, unit in written.items() if unit},
+            written={column: unit for column, unit in file_units.items() if unit},
             also={"bus": ("member",)} if "bus" in required else {},
             currency=self.settings.get("currency", ""),
         )
@@ -115,11 +121,11 @@ class PartialScenario:
             if source.columns:
                 names += source.columns
                 continue
-            finder = HeaderMatcher(TableSchema(required=(), optional=ROW_COLUMNS, also=ALIASES))
-            sheet = read_sheet(data_file.name, data_file.data, finder, notes, allows_json=True)
+            matcher = HeaderMatcher(TableSchema(required=(), optional=ROW_COLUMNS, also=ALIASES))
+            sheet = read_sheet(data_file.name, data_file.data, matcher, notes, allows_json=True)
             if sheet is not None:
                 listed = layout.member_names(
-                    RawTable(data_file.name, file, sheet, source, finder, notes)
+                    RawTable(data_file.name, file, sheet, source, matcher, notes)
                 )
                 names += [self._device_owner()] if listed is None else listed
         if not names:
@@ -139,9 +145,9 @@ class PartialScenario:
         """Return the unit that the settings define for a standard column, or an empty string."""
         power, price = self.settings.get("power_unit", ""), self.settings.get("price_unit", "")
         prefix = power.lower().partition("w")[0] if power else ""
-        last = column.rpartition("_")[2]
-        if power and last in _UNITS:
-            return _UNITS[last].format(prefix)
+        suffix = column.rpartition("_")[2]
+        if power and suffix in _UNITS:
+            return _UNITS[suffix].format(prefix)
         if price and column in ("buy", "sell", "cost_linear", "import_fee", "export_fee"):
             return str(price)
         if price and column == "cost_quadratic":
@@ -197,39 +203,45 @@ class PartialScenario:
     ) -> list[PartTable]:
         """Read one file of a table; the result is empty if it is not usable."""
         prices = (*schema.required, *schema.optional)
-        written = {
+        file_units = {
             column: source.unit or self._configured_unit(column)
             for column in prices
             if not schema.is_text(column)
         }
-        written["*"] = source.unit or self._series_unit(data_file, schema.unit)
-        schema = replace(schema, written={column: unit for column, unit in written.items() if unit})
-        finder = HeaderMatcher(schema)
-        sheet = read_sheet(data_file.name, data_file.data, finder, self.notes, allows_json=True)
+        file_units["*"] = source.unit or self._series_unit(data_file, schema.unit)
+        schema = replace(
+            schema, written={column: unit for column, unit in file_units.items() if unit}
+        )
+        matcher = HeaderMatcher(schema)
+        sheet = read_sheet(data_file.name, data_file.data, matcher, self.notes, allows_json=True)
         if sheet is None:
             return []
         error_count = len(self.notes.findings)
-        raw = RawTable(data_file.name, file, sheet, source, finder, self.notes)
-        zone, parts = raw.zone(), layout.find_parts(raw, needed)
+        raw_table = RawTable(data_file.name, file, sheet, source, matcher, self.notes)
+        zone, parts = raw_table.zone(), layout.find_parts(raw_table, needed)
         if len(self.notes.findings) > error_count:
             return []
         is_price = not schema.unit or "/" in schema.unit
-        tables = [read_part(raw, part, self.horizon, zone, is_price=is_price) for part in parts]
+        tables = [
+            read_part(raw_table, part, self.horizon, zone, is_price=is_price) for part in parts
+        ]
         return [table for table in tables if table] if all(tables) else []
 
     def _combine_tables(self, file: str, results: Sequence[Sequence[PartTable]]) -> Table:
         """Return one table whose header names the series of all files."""
         name = self.files[file].name
-        plain = [part for parts in results for part in parts if not part.columns]
-        table = replace(plain[0].table, file=name) if plain else Table(name, (), ())
-        if plain and plain[0].alignment:
-            self.places[name] = plain[0].alignment
+        standard_parts = [part for parts in results for part in parts if not part.columns]
+        table = (
+            replace(standard_parts[0].table, file=name) if standard_parts else Table(name, (), ())
+        )
+        if standard_parts and standard_parts[0].alignment:
+            self.places[name] = standard_parts[0].alignment
         if file == TARIFF:
             self.priced_intervals = results[0][0].covered
         for parts in results:
             series: dict[str, list[Column]] = {}
             for part in parts:
-                others = [] if part.columns or part is plain[0] else part.table.header
+                others = [] if part.columns or part is standard_parts[0] else part.table.header
                 named_columns = [
                     (column, Column(part.table, part.alignment, column)) for column in others
                 ]
@@ -259,26 +271,31 @@ class PartialScenario:
         columns: Sequence[str],
         rule: Callable[[float], str] = lambda value: "",  # noqa: ARG005 - no rule by default
     ) -> Floats | None:
-        """Read series of a table by interval, (column, interval); see :func:`read_values`."""
-        plain = [column for column in columns if (table.file, column) not in self.parts]
-        if len(plain) == len(columns):
+        """Return series of a table as (column, interval); see :func:`read_values`."""
+        direct_columns = [column for column in columns if (table.file, column) not in self.parts]
+        if len(direct_columns) == len(columns):
             return read_values(table, self.places.get(table.file), columns, self.notes, rule)
-        plain_values = self.values(table, plain, rule) if plain else None
-        series = {} if plain_values is None else dict(zip(plain, plain_values, strict=True))
+        direct_values = self.values(table, direct_columns, rule) if direct_columns else None
+        series = (
+            {} if direct_values is None else dict(zip(direct_columns, direct_values, strict=True))
+        )
         for column in columns:
-            if column not in plain and (total := self._sum(table.file, column, rule)) is not None:
+            if (
+                column not in direct_columns
+                and (total := self._sum(table.file, column, rule)) is not None
+            ):
                 series[column] = total
         return np.array([series[name] for name in columns]) if len(series) == len(columns) else None
 
     def _sum(self, file: str, name: str, rule: Callable[[float], str]) -> Floats | None:
         terms = []
-        for part in self.parts[file, name]:
-            if part.alignment is None:
+        for summand in self.parts[file, name]:
+            if summand.alignment is None:
                 return None
-            values = read_values(part.table, part.alignment, [part.name], self.notes, rule)
+            values = read_values(summand.table, summand.alignment, [summand.name], self.notes, rule)
             if values is None:
                 return None
-            terms.append(part.sign * values[0])
+            terms.append(summand.sign * values[0])
         total: Floats = np.sum(terms, axis=0)
         total[np.abs(total) < 1e-15] = 0.0
         if problem := rule(float(total.min())):
@@ -293,8 +310,8 @@ class PartialScenario:
         return self._cell(self.files[file].name, interval, column) if file in self.files else file
 
     def _cell(self, file: str, interval: int, column: str) -> str:
-        for part in self.parts.get((file, column), ())[:1]:
-            if part.alignment:
-                return part.table.at(part.alignment.lines[interval], part.name)
+        for summand in self.parts.get((file, column), ())[:1]:
+            if summand.alignment:
+                return summand.table.at(summand.alignment.lines[interval], summand.name)
         row = f" row {self.places[file].lines[interval]}," if file in self.places else ""
         return f"{file}{row} column {column}"

@@ -38,7 +38,7 @@ REGISTER_MIN = 20
 """The number of intervals within which a real load decreases at least once."""
 HOURS_MAX = 500.0
 """The largest plausible duration of a battery at full power, in hours."""
-IN_KW: Final = 'if figures are in kW, say power_unit = "kW" in scenario.toml'
+IN_KW: Final = 'if the values are in kW, write power_unit = "kW" in scenario.toml'
 
 
 def check_plausible(parts: dict[str, Any], reading: PartialScenario) -> None:
@@ -81,19 +81,19 @@ def power_ceiling(device: Device, network: Network) -> float:
 def _check_low_voltage_sizes(parts: dict[str, Any], reading: PartialScenario) -> None:
     """Warn of loads and devices that a low-voltage network can carry but hardly ever has."""
     network, notes = parts["network"], reading.notes
-    low = {
+    low_voltage_loads = {
         str(bus.name): load
         for bus, kv, load in zip(network.buses, network.nominal_kv, parts["load_p_mw"], strict=True)
         if kv <= LOW_VOLTAGE_MAX_KV
     }
     large = [
         name
-        for name, load in low.items()
+        for name, load in low_voltage_loads.items()
         if load.mean() > LOW_VOLTAGE_MEAN_MW or load.max() > LOW_VOLTAGE_PEAK_MW
     ]
     advice = "if the numbers are kW or kWh, say so in the name of the file or column"
     if large:
-        load = low[large[0]]
+        load = low_voltage_loads[large[0]]
         problem = (
             f"is {format_power(load.max())}, with a mean of {format_power(load.mean())}: "
             "implausibly large for a home on a low-voltage network; "
@@ -105,7 +105,7 @@ def _check_low_voltage_sizes(parts: dict[str, Any], reading: PartialScenario) ->
     limits = dict.fromkeys(powers, LOW_VOLTAGE_PEAK_MW) | {
         "energy_max_mwh": LOW_VOLTAGE_STORAGE_MWH
     }
-    for device in (device for device in parts["devices"] if device.bus in low):
+    for device in (device for device in parts["devices"] if device.bus in low_voltage_loads):
         sizes = {name: float(np.max(getattr(device, name, 0.0))) for name in limits}
         for name in [name for name in limits if limits[name] < sizes[name] < np.inf][:1]:
             size = format_power(sizes[name]) + "h" * name.endswith("mwh")
@@ -117,9 +117,11 @@ def _check_peak_charges(parts: dict[str, Any], reading: PartialScenario) -> None
     """Warn that a peak charge is planned on means over intervals that are longer than a meter's."""
     minutes, file = parts["horizon"].interval_minutes, reading.files["load_p_mw.csv"].name
     charged = [str(contract.bus) for contract in parts["contracts"] if contract.peak_price > 0.0]
-    places = [reading.places.get(file)]
-    places += [part.alignment for bus in charged for part in reading.parts.get((file, bus), ())]
-    if charged and any(place and place.rows.size > len(place.lines) for place in places):
+    alignments = [reading.places.get(file)]
+    alignments += [part.alignment for bus in charged for part in reading.parts.get((file, bus), ())]
+    if charged and any(
+        alignment and alignment.rows.size > len(alignment.lines) for alignment in alignments
+    ):
         problem = f"applies to means over {minutes} minutes, which hide the shorter peaks in {file}"
         advice = "set interval_minutes to the period of the peak charge, usually 15"
         reading.notes.remark("contracts.csv column peak_price", problem, advice)
@@ -130,20 +132,20 @@ def _check_branch(
 ) -> None:
     where = f"branches.csv row {row.line}, column"
     kilovolt = ends[1]
-    ohm = kilovolt**2 / base_mva
+    base_ohm = kilovolt**2 / base_mva
     limit = OHM_PER_KV * kilovolt
     for column, value in (("r_pu", branch.resistance_pu), ("x_pu", branch.reactance_pu)):
-        if value * ohm > limit:
+        if value * base_ohm > limit:
             size, advice = (
                 f"{value:g}",
-                f"per-unit = Ohm divided by {ohm:g}; columns r_ohm and x_ohm take Ohm",
+                f"per-unit = Ohm divided by {base_ohm:g}; columns r_ohm and x_ohm take Ohm",
             )
             if not row.cells.get(column):
                 column = f"{column[0]}_ohm" if row.cells.get(f"{column[0]}_ohm") else "length_km"
-                size, advice = row.cells.get(column, size), "a slip of the unit?"
+                size, advice = row.cells.get(column, size), "check the unit"
             notes.fault(
                 f"{where} {column}",
-                f"is {size}, that is {value * ohm:.4g} Ohm in a network of "
+                f"is {size}, that is {value * base_ohm:.4g} Ohm in a network of "
                 f"{kilovolt:g} kV; at most {limit:g} Ohm is plausible",
                 advice,
             )
@@ -152,7 +154,7 @@ def _check_branch(
     if np.isfinite(branch.rating_mva) and branch.rating_mva > RATING_PER_KV * max(ends):
         notes.remark(
             f"{where} rating_mva",
-            f"is {branch.rating_mva:g}, as good as unlimited at {max(ends):g} kV",
+            f"is {branch.rating_mva:g}, practically unlimited at {max(ends):g} kV",
             "in MVA, not kVA; an empty cell is unlimited",
         )
     charging = branch.charging_pu * base_mva
@@ -160,7 +162,7 @@ def _check_branch(
         notes.fault(
             f"{where} b_pu",
             f"is {branch.charging_pu:g}, that is {charging:.4g} Mvar of line charging",
-            f"per-unit = Siemens times {ohm:g}",
+            f"per-unit = Siemens times {base_ohm:g}",
         )
 
 
@@ -231,7 +233,7 @@ def _unit_advice(file: str, reading: PartialScenario) -> str:
     if unit not in ("kw", "kwh", "kvar"):
         return IN_KW
     smaller, stem = unit[1:], file.rpartition("_")[0]
-    return f"if figures are in {smaller.replace('w', 'W')}, call the file {stem}_{smaller}.csv"
+    return f"if the values are in {smaller.replace('w', 'W')}, call the file {stem}_{smaller}.csv"
 
 
 def _check_forecast(device: Any, limit: float, reading: PartialScenario) -> None:
@@ -243,7 +245,7 @@ def _check_forecast(device: Any, limit: float, reading: PartialScenario) -> None
         reading.notes.fault(location, problem, _unit_advice("available_mw.csv", reading))
     elif peak > 1.01 * high:
         problem = f"peaks at {format_power(peak)}, above p_max_mw, {format_power(high)}"
-        reading.notes.remark(location, problem, "the forecast counts, p_max_mw does not cut it")
+        reading.notes.remark(location, problem, "the forecast applies; p_max_mw does not limit it")
 
 
 def _check_loads(file: str, values: Floats, network: Network, reading: PartialScenario) -> None:
@@ -253,25 +255,24 @@ def _check_loads(file: str, values: Floats, network: Network, reading: PartialSc
     for bus, load, limit in zip(network.buses, values, limits, strict=True):
         size = np.abs(load)
         if _counts_up(load) and not _is_declared_per_row(file, str(bus.name), reading):
-            problem = "never falls and began long before, as a meter's register does"
+            problem = "never decreases and starts high, like a cumulative meter reading"
             advice = "to use differences, write cumulative = true under [[load]] in scenario.toml"
             reading.notes.fault(reading.at(file, 0, str(bus.name)), problem, advice)
             continue
         above: Integers = np.flatnonzero(size > limit)
         median_load = float(np.median(size[size > 0.0])) if np.any(size > 0.0) else 0.0
-        high: Integers = np.flatnonzero((size > SPIKE * median_load) & (size > 0.5 * total))
+        spikes: Integers = np.flatnonzero((size > SPIKE * median_load) & (size > 0.5 * total))
         if len(above):
             problem = f"is {load[above[0]]:g} MW, more than any site has at this voltage, {limit:g}"
             location = reading.at(file, int(above[0]), str(bus.name))
             reading.notes.fault(
                 location, problem + format_more_rows(len(above) - 1), _unit_advice(file, reading)
             )
-        elif median_load and 0 < len(high) <= 0.1 * len(load):
-            problem = (
-                f"is {format_power(load[high[0]])}, the bus has {format_power(median_load)} usually"
-            )
-            location = reading.at(file, int(high[0]), str(bus.name))
-            reading.notes.remark(location, problem, "right, or a slip of the decimal point?")
+        elif median_load and 0 < len(spikes) <= 0.1 * len(load):
+            spike = format_power(load[spikes[0]])
+            problem = f"is {spike}, the bus has {format_power(median_load)} usually"
+            location = reading.at(file, int(spikes[0]), str(bus.name))
+            reading.notes.remark(location, problem, "check the decimal point")
 
 
 def _is_declared_per_row(file: str, bus: str, reading: PartialScenario) -> bool:
@@ -283,11 +284,11 @@ def _is_declared_per_row(file: str, bus: str, reading: PartialScenario) -> bool:
 
 
 def _counts_up(values: Floats) -> bool:
-    """Return whether values look like cumulative register readings."""
-    steps = np.diff(values)
-    is_long = len(values) >= REGISTER_MIN and bool((steps >= 0.0).all())
-    is_rising = bool(np.count_nonzero(steps) > 0.2 * len(steps))
-    return is_long and is_rising and float(values[0]) > 5.0 * float(steps.sum())
+    """Return whether values look like cumulative meter readings."""
+    increments = np.diff(values)
+    is_long = len(values) >= REGISTER_MIN and bool((increments >= 0.0).all())
+    is_rising = bool(np.count_nonzero(increments) > 0.2 * len(increments))
+    return is_long and is_rising and float(values[0]) > 5.0 * float(increments.sum())
 
 
 def _price_limit(currency: str) -> float:
@@ -305,16 +306,16 @@ def _check_prices(parts: dict[str, Any], reading: PartialScenario) -> None:
         if len(above):
             problem = f"is {prices[above[0]]:g} {currency}/MWh, the median is {median:g}"
             location = reading.at("tariff.csv", int(above[0]), column)
-            advice = "right at a price cap, else a slip of the decimal point?"
+            advice = "check the decimal point, unless this is a price cap"
             if median > limit and "price_unit" in reading.settings:
                 advice = (
-                    f'if prices are per MWh, say price_unit = "{currency}/MWh" in scenario.toml'
+                    f'if prices are per MWh, write price_unit = "{currency}/MWh" in scenario.toml'
                 )
             notes.remark(location, problem + format_more_rows(len(above) - 1), advice)
     highest = float(np.abs(parts["buy"]).max())
     if currency.upper() in HARD_CURRENCIES and 0.0 < highest < 2.0:
         problem = f"no price exceeds {highest:g} {currency}/MWh"
-        advice = f'if prices are per kWh, say price_unit = "{currency}/kWh" in scenario.toml'
+        advice = f'if prices are per kWh, write price_unit = "{currency}/kWh" in scenario.toml'
         notes.remark("tariff.csv column buy", problem, advice)
     count = np.count_nonzero(parts["sell"] > parts["buy"])
     if count:
@@ -332,14 +333,16 @@ def _check_voltages(parts: dict[str, Any], reading: PartialScenario) -> None:
     bus, interval = np.unravel_index(np.abs(squared - 1.0).argmax(), squared.shape)
     if low <= squared[bus, interval] <= high:
         return
-    shared = np.asarray(tree.path[[int(bus)]].multiply(tree.path) @ tree.resistance_pu).ravel()
-    culprit = int(np.abs(shared * active[:, interval]).argmax())
+    shared_resistance = np.asarray(
+        tree.path[[int(bus)]].multiply(tree.path) @ tree.resistance_pu
+    ).ravel()
+    dominant_bus = int(np.abs(shared_resistance * active[:, interval]).argmax())
     names = [str(bus.name) for bus in network.buses]
     voltage = float(np.sqrt(max(squared[bus, interval], 0.0)))
-    load = format_power(float(parts["load_p_mw"][culprit, interval]))
+    load = format_power(float(parts["load_p_mw"][dominant_bus, interval]))
     unit = _unit_advice("load_p_mw.csv", reading)
     reading.notes.fault(
-        reading.at("load_p_mw.csv", int(interval), names[culprit]),
+        reading.at("load_p_mw.csv", int(interval), names[dominant_bus]),
         f"is {load}; the loads of this interval put bus {names[int(bus)]} at {voltage:.2f} pu: no "
         "network can be run like this",
         f"{unit}; or is Ohm entered as per-unit in branches.csv?",

@@ -1,6 +1,8 @@
 """Read all days of a scenario's tables, and note the gaps in the measured series.
 
 The standard reader runs twice: once to find the time span of the tables, and once over that span.
+
+A recording is a scenario whose horizon covers all these days.
 """
 
 import math
@@ -75,9 +77,11 @@ class _ExtentProbe(PartialScenario):
     def by_interval(self, file: str, *arguments: Any, **options: Any) -> None:
         if self.horizon is None or file not in (*MEASURED_FILES, TARIFF):
             return
-        unplaced = replace(PartialScenario(**_fields(self)), horizon=None, notes=Notes())
-        table = unplaced.by_interval(file, *arguments, **options)
-        parts = [part.table for columns in unplaced.parts.values() for part in columns]
+        unaligned = replace(
+            PartialScenario(**_fields(self)), horizon=None, notes=Notes(), parts={}, places={}
+        )
+        table = unaligned.by_interval(file, *arguments, **options)
+        parts = [part.table for columns in unaligned.parts.values() for part in columns]
         tables = {
             id(candidate.rows): candidate for candidate in [*parts, *([table] if table else [])]
         }
@@ -103,14 +107,14 @@ class _GapReader(PartialScenario):
         parts = super()._read_source(file, source, data_file, schema, needed)
         if file not in MEASURED_FILES or source.missing or all(part.alignment for part in parts):
             return parts
-        # Place the rows again with gaps allowed. That rule would also fill empty cells with zeros,
+        # Align the rows again with gaps allowed. That rule would also fill empty cells with zeros,
         # so the cells are kept from the first attempt.
         del self.notes.findings[error_count:]
-        remark_count = len(self.notes.remarks)
+        warning_count = len(self.notes.remarks)
         lenient = super()._read_source(
             file, replace(source, missing="zero"), data_file, schema, needed
         )
-        del self.notes.remarks[remark_count:]
+        del self.notes.remarks[warning_count:]
         return [
             replace(
                 part,
@@ -133,13 +137,13 @@ class _GapReader(PartialScenario):
             has_own_rule = any(source.missing for source in self.sources.get(file, ()))
             if file in self.files and self.files[file].name == table.file and not has_own_rule:
                 for name in columns:
-                    plain = Column(table, self.places.get(table.file), name)
-                    parts = self.parts.get((table.file, name), [plain])
+                    direct_column = Column(table, self.places.get(table.file), name)
+                    parts = self.parts.get((table.file, name), [direct_column])
                     key, masks = (file.removesuffix(".csv"), name), map(_mark_gaps, parts)
                     self.series_files[key] = parts[0].table.file
                     is_night = any(
-                        remark.where == table.file and "for the night" in remark.problem
-                        for remark in self.notes.remarks
+                        warning.where == table.file and "for the night" in warning.problem
+                        for warning in self.notes.remarks
                     )
                     if (gap_masks := [mask for mask in masks if mask.any()]) and not is_night:
                         self.gaps.setdefault(key, np.logical_or.reduce(gap_masks))
@@ -160,13 +164,17 @@ def read_recording(files: Mapping[str, bytes], days_ahead: int = 0) -> Recording
     _read_tables(probe)
     reader = _GapReader(**_fields(_start_reading(files, best_effort=True)))
     if reader.horizon is not None:
-        is_counted = "interval_count" in reader.settings
-        reader.horizon = _whole_horizon(reader.horizon, probe.extents, days_ahead, is_counted)
-    parts = _read_tables(reader)
-    if parts is None:
+        has_interval_count = "interval_count" in reader.settings
+        reader.horizon = _whole_horizon(
+            reader.horizon, probe.extents, days_ahead, has_interval_count
+        )
+    scenario_fields = _read_tables(reader)
+    if scenario_fields is None:
         raise ScenarioError(merge_repeated_findings(reader.notes.findings))
-    remarks = [remark for remark in reader.notes.remarks if not _SUPERSEDED.search(remark.problem)]
-    scenario = Scenario(**parts, remarks=tuple(merge_repeated_findings(remarks)))
+    warnings = [
+        warning for warning in reader.notes.remarks if not _SUPERSEDED.search(warning.problem)
+    ]
+    scenario = Scenario(**scenario_fields, remarks=tuple(merge_repeated_findings(warnings)))
     return Recording(scenario=scenario, gaps=reader.gaps, files=reader.series_files)
 
 
@@ -179,12 +187,12 @@ def read_forecast_tables(
     """Read external forecasts, which are named like the measured tables.
 
     The result is by table and column, along the scenario's time axis, with NaN where a table has no
-    value. Warnings go to ``notes``, among them values that are far above the ``readings``.
+    value. Warnings go to ``diagnostics``, among them values that are far above the ``readings``.
 
     Raises
     ------
     ScenarioError
-        If there is no such table, or a table breaks a rule.
+        If there is no such table, or a table is invalid.
     """
     reader = _GapReader(match_files(files, tuple(MEASURED_FILES), notes), notes)
     reader.horizon = scenario.horizon
@@ -218,7 +226,9 @@ def read_forecast_tables(
                 notes.remark(reader.at(file, peak, name), problem, advice)
     if notes.findings:
         raise ScenarioError(merge_repeated_findings(notes.findings))
-    notes.remarks[:] = [note for note in notes.remarks if not _SUPERSEDED.search(note.problem)]
+    notes.remarks[:] = [
+        warning for warning in notes.remarks if not _SUPERSEDED.search(warning.problem)
+    ]
     return series
 
 
@@ -236,9 +246,8 @@ def _excess(scenario: Scenario, key: tuple[str, str], peak_mw: float, readings: 
 
 
 def _fields(reading: PartialScenario) -> dict[str, Any]:
-    """Return the fields that every reader has, with fresh records of placed rows."""
-    values = {name: getattr(reading, name) for name in PartialScenario.__dataclass_fields__}
-    return values | {"parts": {}, "places": {}}
+    """Return the fields that a reader inherits from :class:`PartialScenario`."""
+    return {name: getattr(reading, name) for name in PartialScenario.__dataclass_fields__}
 
 
 def _extent(table: Table, horizon: Horizon) -> _Extent | None:
@@ -255,8 +264,8 @@ def _extent(table: Table, horizon: Horizon) -> _Extent | None:
     times = np.unique(times[np.isfinite(times)])
     if len(times) < 2 or repeat_daily(texts, horizon) is not None:
         return None
-    steps, counts = np.unique(np.diff(times), return_counts=True)
-    length = float(steps[counts.argmax()])
+    spacings, counts = np.unique(np.diff(times), return_counts=True)
+    length = float(spacings[counts.argmax()])
     are_ends = columns[-1] == "end" or (times[0] % _DAY == length and times[-1] % _DAY == 0.0)
     return _Extent(times[0] - are_ends * length, times[-1] + (not are_ends) * length, is_dated=True)
 
@@ -276,12 +285,12 @@ def _whole_horizon(
     end, first = max(extent.end for extent in measured), 0
     if is_dated:  # An hour of slack allows for a change of the clocks.
         days = math.floor((min(extent.begin for extent in measured) + 60) / _DAY)
-        priced = end + days_ahead * _DAY
+        prices_end = end + days_ahead * _DAY
         if tariff is not None:
             days = max(days, math.ceil((tariff.begin - 60) / _DAY))
-            priced = min(priced, tariff.end)
+            prices_end = min(prices_end, tariff.end)
         # The reader estimates the prices of a last day that has none.
-        end = max(end, priced) if priced > end - _DAY else priced
+        end = max(end, prices_end) if prices_end > end - _DAY else prices_end
         first = horizon.days_later(0, days)
     count = int(end // step) - first
     if not 0 < count <= _INTERVAL_COUNT_MAX:
@@ -297,7 +306,7 @@ def _mark_gaps(column: Column) -> NDArray[np.bool_]:
     if alignment is None:
         return np.zeros(0, bool)
     is_empty = np.isnan(table.numbers(column.name))
-    texts = {table.rows[at].cells[column.name] for at in np.flatnonzero(is_empty)}
+    texts = {table.rows[position].cells[column.name] for position in np.flatnonzero(is_empty)}
     if blanks := {text: "0" for text in texts if _NO_READING.fullmatch(text)}:
         table.rows[0].cells.respell(column.name, blanks)
     if alignment.overlap is None:

@@ -52,7 +52,7 @@ class Timing:
         True if the header identifies the times as start times.
     is_price, is_solar, is_cumulative
         Prices may have a row only where they change, and a solar forecast may omit the night. The
-        rows of a cumulative table are readings of a register.
+        rows of a cumulative table are meter readings that count up.
     is_register_guessed
         True if the table is treated as cumulative only because its values never decrease.
     missing
@@ -82,6 +82,8 @@ class Timing:
 class RowAlignment:
     """The alignment of a table's rows with the intervals.
 
+    A span is the time for which one row of uneven length applies.
+
     Attributes
     ----------
     rows
@@ -95,7 +97,7 @@ class RowAlignment:
     lengths : (span,), minutes
         Duration of each span.
     following : (span,)
-        For a register, the position of the reading that ends each span.
+        For cumulative readings, the position of the reading that ends each span.
     """
 
     rows: Integers = field(repr=False)
@@ -107,7 +109,7 @@ class RowAlignment:
 
     @classmethod
     def of(cls, table: Table, rows: Integers, minutes: float) -> "RowAlignment":
-        """Place rows of equal length, (interval, row of the interval)."""
+        """Align rows of equal length, (interval, row of the interval)."""
         return cls(rows, minutes, tuple(table.rows[row].line for row in rows[:, 0]))
 
 
@@ -129,31 +131,33 @@ def align_rows(table: Table, horizon: Horizon, timing: Timing, notes: Notes) -> 
     if not role and len(table.rows) in (1, horizon.interval_count):
         rows = np.arange(horizon.interval_count) % len(table.rows)
         description = (
-            "holds throughout"
+            "applies to all intervals"
             if len(table.rows) == 1
             else "has one row for each interval, in order"
         )
-        notes.remark(table.file, f"says no times: it {description}")
+        notes.remark(table.file, f"has no time column: it {description}")
         return RowAlignment.of(table, rows[:, np.newaxis], float(horizon.interval_minutes))
     if not role:
-        problem = "is missing: nothing says which interval a row is"
+        problem = "is missing: the rows cannot be assigned to intervals"
         advice = timing.advice('number the intervals from 0, give times, or write time = "COLUMN"')
         notes.fault(f"{table.file} row 1, column interval", problem, advice)
         return None
     texts = _cells(table, timing, role)
     if role == "interval":
         numbers = [number(_NUMBERED.sub(r"\1", text))[0] for text in texts]
-        is_counted = 2 * np.isfinite(numbers).sum() >= len(numbers)
-        if is_counted and max(filter(np.isfinite, numbers), default=0.0) < 1e9:  # not Unix time
+        is_numbered = 2 * np.isfinite(numbers).sum() >= len(numbers)
+        if is_numbered and max(filter(np.isfinite, numbers), default=0.0) < 1e9:  # not Unix time
             if "date" in timing.columns and len(set(_cells(table, timing, "date"))) > 1:
                 return _place_numbered_by_day(table, np.array(numbers), horizon, timing, notes)
             return _place_numbered(table, numbers, horizon, notes)
     if not texts:
         notes.fault(table.file, "holds no rows", "give every interval one row")
         return None
-    if role == "date" and (clock := next((r for r in ("time", "end") if r in timing.columns), "")):
-        texts = _join_date_and_time(texts, _cells(table, timing, clock))
-        role = "end" if clock == "end" else role
+    if role == "date" and (
+        time_role := next((r for r in ("time", "end") if r in timing.columns), "")
+    ):
+        texts = _join_date_and_time(texts, _cells(table, timing, time_role))
+        role = "end" if time_role == "end" else role
     return _place_timestamped(table, role, texts, horizon, timing, notes)
 
 
@@ -164,24 +168,24 @@ def _cells(table: Table, timing: Timing, role: str) -> list[str]:
 
 def _join_date_and_time(days: Sequence[str], clocks: Sequence[str]) -> list[str]:
     """Join dates and times of day; a spreadsheet gives a date the time 00:00."""
-    bare = {day: re.sub(r"[T ]00:00(:00)?$", "", day) for day in set(days)}
-    return [f"{bare[day]} {clock}" for day, clock in zip(days, clocks, strict=True)]
+    dates = {day: re.sub(r"[T ]00:00(:00)?$", "", day) for day in set(days)}
+    return [f"{dates[day]} {time}" for day, time in zip(days, clocks, strict=True)]
 
 
 def _place_numbered(
     table: Table, numbers: list[float], horizon: Horizon, notes: Notes
 ) -> RowAlignment | None:
     """Align numbered rows. Their count determines their length if it is not one interval."""
-    length, low = float(horizon.interval_minutes), 0
+    length, first_number = float(horizon.interval_minutes), 0
     row_minutes = horizon.minutes / max(len(numbers), 1)
     if row_minutes in (length, *COUNTED_MINUTES):
         if sorted(numbers) == list(range(len(numbers))):
             length = row_minutes
         elif numbers == list(range(1, len(numbers) + 1)):
-            length, low = row_minutes, 1
-    if low:
+            length, first_number = row_minutes, 1
+    if first_number:
         notes.remark(f"{table.file} column interval", "is counted from 1")
-    last = low + round(horizon.minutes / length) - 1
+    last = first_number + round(horizon.minutes / length) - 1
     seen: dict[int, int] = {}
     error_count = len(notes.findings)
     for position, (row, value) in enumerate(zip(table.rows, numbers, strict=True)):
@@ -196,7 +200,7 @@ def _place_numbered(
             notes.fault(location, f"is {int(value)}, the last interval is {last}", "count from 0")
         else:
             seen[int(value)] = position
-    begins = (np.array(list(seen), np.float64) - low) * length
+    begins = (np.array(list(seen), np.float64) - first_number) * length
     row_indices = _find_covering_rows(table.file, begins, length, horizon, notes, str)
     if row_indices is None or len(notes.findings) > error_count:
         return None
@@ -206,15 +210,15 @@ def _place_numbered(
 def _place_numbered_by_day(
     table: Table, numbers: Floats, horizon: Horizon, timing: Timing, notes: Notes
 ) -> RowAlignment | None:
-    """Place rows that have a date and the number of an hour or a shorter period of that day."""
+    """Align rows that have a date and the number of an hour or a shorter period of that day."""
     days = _cells(table, timing, "date")
     midnights, errors = parse_times(days, horizon)
     per_day = Counter(Counter(days).values()).most_common(1)[0][0]
     length = min(COUNTED_MINUTES, key=lambda minutes: abs(_DAY / minutes - per_day))
-    low = min(float(np.nanmin(numbers)), 1.0)
-    problem = f"counts periods of {length} minutes from {low:g} on each day"
+    first_number = min(float(np.nanmin(numbers)), 1.0)
+    problem = f"counts periods of {length} minutes from {first_number:g} on each day"
     notes.remark(f"{table.file} column {timing.columns['interval']}", problem)
-    rows = _sort_rows(midnights + (numbers - low) * length)
+    rows = _sort_rows(midnights + (numbers - first_number) * length)
     return _place(
         table, "date", days, rows, errors, horizon, replace(timing, has_starts=True), notes
     )
@@ -229,7 +233,7 @@ def _sort_rows(times: Floats, at: Integers | None = None, ends: Floats | None = 
 def _place_timestamped(
     table: Table, role: str, texts: Sequence[str], horizon: Horizon, timing: Timing, notes: Notes
 ) -> RowAlignment | None:
-    """Place rows by their times. Times without a date apply on every day."""
+    """Align rows by their times. Times without a date apply on every day."""
     times, errors = parse_times(texts, horizon)
     daily_times = None
     if errors or not _covers_horizon(times, horizon):
@@ -262,18 +266,22 @@ def _place(
     timing: Timing,
     notes: Notes,
 ) -> RowAlignment | None:
-    """Place the rows with readable times; the others matter only if they may be in the horizon."""
-    column, attempt = timing.columns[role], Notes()
-    near = rows.where((rows.times > -_DAY) & (rows.times < horizon.minutes + _DAY))
-    length = _resolution(near.times if len(near.times) > 1 else rows.times, horizon)
+    """Align the rows with readable times; the others matter only if they may be in the horizon."""
+    column, tentative = timing.columns[role], Notes()
+    nearby = rows.where((rows.times > -_DAY) & (rows.times < horizon.minutes + _DAY))
+    length = _resolution(nearby.times if len(nearby.times) > 1 else rows.times, horizon)
     inside = rows.at[(rows.times >= -length) & (rows.times <= horizon.minutes)]
     low, high = (inside.min() - 1, inside.max() + 1) if len(inside) else (0, -1)
     is_mostly_unreadable = sum(len(error.positions) for error in errors) > 0.1 * len(texts)
-    suspects = [
+    relevant_errors = [
         replace(error, positions=positions)
         for error in errors
         if (
-            positions := [at for at in error.positions if low <= at <= high or is_mostly_unreadable]
+            positions := [
+                position
+                for position in error.positions
+                if low <= position <= high or is_mostly_unreadable
+            ]
         )
     ]
     alignment = None
@@ -284,21 +292,25 @@ def _place(
             and _are_ends(rows.times, length, horizon)
         )
         if are_ends and role != "end":
-            attempt.remark(f"{table.file} column {column}", "is read as when intervals end")
-        placer = _Placer(table, column, texts, horizon, timing, attempt, length, are_ends)
-        alignment = placer.place(
+            tentative.remark(
+                f"{table.file} column {column}", "is read as the end times of the intervals"
+            )
+        aligner = _Placer(table, column, texts, horizon, timing, tentative, length, are_ends)
+        alignment = aligner.place(
             rows,
-            may_be_uneven=not any(low < at < high for error in suspects for at in error.positions),
+            may_be_uneven=not any(
+                low < position < high for error in relevant_errors for position in error.positions
+            ),
         )
-    if alignment is None and (suspects or not len(rows.times)):
-        for error in suspects[:1] or errors[:1]:
+    if alignment is None and (relevant_errors or not len(rows.times)):
+        for error in relevant_errors[:1] or errors[:1]:
             location = table.at(table.rows[error.positions[0]].line, column)
             notes.fault(
                 location, error.problem + format_more_rows(len(error.positions) - 1), error.advice
             )
         return None
-    notes.findings += attempt.findings
-    notes.remarks += attempt.remarks
+    notes.findings += tentative.findings
+    notes.remarks += tentative.remarks
     for error in errors if alignment else ():
         location = table.at(table.rows[error.positions[0]].line, column)
         notes.remark(
@@ -332,20 +344,20 @@ class _Placer:
             )
             return stepwise
         rows = self._with_previous_day(rows)
-        attempt = Notes()
-        alignment = None if self.timing.is_cumulative else self._place_even(rows, attempt)
+        tentative = Notes()
+        alignment = None if self.timing.is_cumulative else self._place_even(rows, tentative)
         if alignment is None and may_be_uneven and (uneven := self._place_uneven(rows)):
             return uneven
         if alignment is None and self.timing.is_cumulative:
             problem = "lacks register readings for a part of the horizon, or at its start or end"
             advice = "download a longer period"
             if self.timing.is_register_guessed:
-                problem = f"is read as a meter register because it never falls, but {problem}"
+                problem = f"is read as a meter register because it never decreases, but {problem}"
                 setting = self.timing.advice("write cumulative = false")
                 advice += f"; if each value is the energy of its own row, {setting}"
-            attempt.fault(self.table.file, problem, advice)
-        self.notes.findings += attempt.findings
-        self.notes.remarks += attempt.remarks
+            tentative.fault(self.table.file, problem, advice)
+        self.notes.findings += tentative.findings
+        self.notes.remarks += tentative.remarks
         return alignment
 
     def _clock(self, minutes: float) -> datetime:
@@ -415,7 +427,7 @@ class _Placer:
             first, last, start_date = (f"{self._clock(time):%Y-%m-%d}" for time in times)
             period = first if first == last else f"{first} to {last}"
             advice = "correct start in scenario.toml, or the dates"
-            notes.fault(file, f"is about {period}, the scenario begins on {start_date}", advice)
+            notes.fault(file, f"covers {period}, but the scenario begins on {start_date}", advice)
             return None
         outside = len(self.texts) - len(np.unique(inside.at))
         if outside and len(rows.at) <= len(self.texts):
@@ -480,7 +492,7 @@ class _Placer:
             problem = f"has rows of {span} minutes; each interval gets their time-weighted mean"
             self.notes.remark(self.table.file, problem)
         first = overlap.indices[np.minimum(overlap.indptr[:-1], overlap.nnz - 1)]
-        lines = tuple(self.table.rows[at].line for at in rows.at[used][first])
+        lines = tuple(self.table.rows[position].line for position in rows.at[used][first])
         following = rows.at[used + 1] if self.timing.is_cumulative else None
         return RowAlignment(rows.at[used], float(step), lines, overlap, lengths, following)
 
@@ -495,7 +507,8 @@ class _Placer:
         if self.timing.missing or not self.timing.is_solar:
             return False
         if any(
-            10 <= self._clock(at).hour < 14 for at in short * self.horizon.interval_minutes * 1.0
+            10 <= self._clock(minute).hour < 14
+            for minute in short * self.horizon.interval_minutes * 1.0
         ):
             return False
         # The rows next to a gap are those that begin or end the covered part of a day.
@@ -554,8 +567,8 @@ def _are_ends(times: Floats, length: float, horizon: Horizon) -> bool:
     if not (may_be_begins and may_be_ends):
         return may_be_ends
     ends = (first - length, first, last)
-    clocks = [horizon.local_time(time / horizon.interval_minutes) for time in ends]
-    return [f"{clock:%H:%M}" == "00:00" for clock in clocks] == [True, False, True]
+    local_times = [horizon.local_time(time / horizon.interval_minutes) for time in ends]
+    return [f"{local_time:%H:%M}" == "00:00" for local_time in local_times] == [True, False, True]
 
 
 def _find_covering_rows(
@@ -576,8 +589,8 @@ def _find_covering_rows(
     rows_per_interval = max(1, round(step / length))
     row_starts = np.arange(count)[:, np.newaxis] * step + np.arange(rows_per_interval) * length
     order = np.argsort(begins)
-    place = np.searchsorted(begins[order], row_starts + 1e-6) - 1
-    offset = row_starts - np.append(begins[order], -np.inf)[place]
+    preceding = np.searchsorted(begins[order], row_starts + 1e-6) - 1
+    offset = row_starts - np.append(begins[order], -np.inf)[preceding]
     is_covered = (offset < length - 1e-6).all(axis=1)
     is_unaligned = (length % step and step % length) or (
         offset[is_covered] % min(step, length) > 1e-6
@@ -588,7 +601,7 @@ def _find_covering_rows(
         return None
     if not is_covered.all():
         absent = format_names(map(format_interval, np.flatnonzero(~is_covered).tolist()))
-        problem = f"{is_covered.sum()} of {count} intervals are there, missing: {absent}"
+        problem = f"{is_covered.sum()} of {count} intervals are present, missing: {absent}"
         advice = "give every interval one row, or correct interval_count in scenario.toml"
         notes.fault(file, problem, gap_advice if gap_advice and is_covered[-1] else advice)
         return None
@@ -597,8 +610,8 @@ def _find_covering_rows(
             file, f"has a row every {length:g} minutes, held for {length / step:g} intervals"
         )
     elif length < step:
-        notes.remark(file, f"has {rows_per_interval} rows an interval, which gets their mean")
-    return order[place]
+        notes.remark(file, f"has {rows_per_interval} rows per interval, which are averaged")
+    return order[preceding]
 
 
 def read_values(
@@ -621,15 +634,15 @@ def read_values(
         ).tolist()
     values = np.zeros((len(columns), len(table.rows)))
     for index, column in enumerate(columns):
-        faults: dict[str, list[tuple[int, str]]] = {}
+        errors: dict[str, list[tuple[int, str]]] = {}
         for position in used:
             row = table.rows[position]
             value, problem = number(row.cells[column])
             values[index, position] = value
             problem = problem or rule(value)
             if problem:
-                faults.setdefault(problem.rpartition(",")[2], []).append((row.line, problem))
-        for group in faults.values():
+                errors.setdefault(problem.rpartition(",")[2], []).append((row.line, problem))
+        for group in errors.values():
             line, problem = group[0]
             more = format_more_rows(len(group) - 1, "of this column")
             notes.fault(table.at(line, column), problem + more)

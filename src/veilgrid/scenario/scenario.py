@@ -76,7 +76,7 @@ class Scenario(Content):
     contracts
         The contracts of sites that have their own tariff, fees or a demand charge.
     remarks
-        Warnings about the files that do not make the scenario invalid.
+        The warnings that were raised while the files were read.
     """
 
     @classmethod
@@ -122,10 +122,10 @@ class Scenario(Content):
         ScenarioError
             As in :meth:`read`.
         """
-        parts, notes = read_files(files, best_effort=best_effort)
-        if parts is None:
+        scenario_fields, notes = read_files(files, best_effort=best_effort)
+        if scenario_fields is None:
             raise ScenarioError(merge_repeated_findings(notes.findings))
-        return cls(**parts, remarks=tuple(merge_repeated_findings(notes.remarks)))
+        return cls(**scenario_fields, remarks=tuple(merge_repeated_findings(notes.remarks)))
 
     def files(self) -> dict[str, bytes]:
         """Return the contents of the scenario's files, by file name."""

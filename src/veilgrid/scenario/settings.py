@@ -31,24 +31,24 @@ class _Number:
 _PER_UNIT = "per-unit: 1.0 is nominal, so 10.3 kV on a base of 10 kV is 1.03"
 NUMBERS = {
     "interval_minutes": _Number(1, 1440, "whole minutes, e.g. 15", is_whole=True, is_required=True),
-    "interval_count": _Number(1, INTERVAL_COUNT_MAX, "a day of 15 minutes has 96", is_whole=True),
+    "interval_count": _Number(1, INTERVAL_COUNT_MAX, "a day has 96 quarter hours", is_whole=True),
     "base_kv": _Number(0.05, 1500.0, "in kV, not V"),
-    "base_mva": _Number(1e-4, 1e4, "in MVA, not kVA; 1.0 is usual"),
+    "base_mva": _Number(1e-4, 1e4, "in MVA, not kVA; 1.0 is typical"),
     "slack_voltage_pu": _Number(0.5, 1.5, _PER_UNIT),
     "voltage_min_pu": _Number(0.5, 1.5, _PER_UNIT),
     "voltage_max_pu": _Number(0.5, 1.5, _PER_UNIT),
-    "voltage_margin_pu": _Number(0.0, 0.5, "0.002 is usual"),
-    "load_power_factor": _Number(0.1, 1.0, "0.95 is usual; 1 is no reactive power"),
+    "voltage_margin_pu": _Number(0.0, 0.5, "0.002 is typical"),
+    "load_power_factor": _Number(0.1, 1.0, "0.95 is typical; 1 is no reactive power"),
 }
 TEXTS = {
     "name": "names the scenario in reports",
     "start": 'e.g. "2016-07-18T00:00:00+02:00", or "2016-07-18 00:00" beside a time_zone',
-    "currency": 'of all prices, e.g. "EUR"',
-    "description": "one line for people",
-    "time_zone": 'whose clocks people read, e.g. "Europe/Berlin"',
+    "currency": 'the currency of all prices, e.g. "EUR"',
+    "description": "a one-line description",
+    "time_zone": 'the local time zone, e.g. "Europe/Berlin"',
     "slack_bus": "the substation's bus",
-    "power_unit": 'of figures whose names say none, e.g. "kW"',
-    "price_unit": 'of all prices, e.g. "EUR/kWh"',
+    "power_unit": 'the default unit of powers, e.g. "kW"',
+    "price_unit": 'the unit of all prices, e.g. "EUR/kWh"',
 }
 REQUIRED_TEXTS = ("name", "start", "currency")
 DEFAULTS = {"base_mva": 1.0, "slack_voltage_pu": 1.0}
@@ -89,7 +89,7 @@ def _read_text(location: str, key: str, raw: object, notes: Notes) -> dict[str, 
     if key == "slack_bus" and isinstance(raw, int) and not isinstance(raw, bool):
         raw = str(raw)
     if not isinstance(raw, str) or not (raw.strip() or key == "description"):
-        notes.fault(location, f"is {str(raw)[:40]!r}, a text is needed", TEXTS[key])
+        notes.fault(location, f"is {str(raw)[:40]!r}, a string is needed", TEXTS[key])
         return {}
     if key == "currency":
         raw = _currency_code(raw)
@@ -118,8 +118,8 @@ def _read_number(
         notes.fault(location, f"is {str(raw)[:40]!r}, {kind} is needed", rule.advice)
         return {}
     if not rule.low <= value <= rule.high:
-        shown = str(raw)[:24]
-        notes.fault(location, f"is {shown}, must be in {rule.low:g} … {rule.high:g}", rule.advice)
+        excerpt = str(raw)[:24]
+        notes.fault(location, f"is {excerpt}, must be in {rule.low:g} … {rule.high:g}", rule.advice)
         return {}
     return {key: value if rule.is_whole else float(value)}
 
@@ -189,10 +189,10 @@ def format_settings(scenario: Content) -> str:
 
 def toml_line(key: str, value: object) -> str:
     """Format a setting. Values of other types are written as text and rejected on reading."""
-    plain = value.item() if isinstance(value, np.generic) else value
-    if isinstance(plain, int | float) and not isinstance(plain, bool):
-        return f"{_quote(key)} = {plain!r}"
-    return f"{_quote(key)} = {_quote(str(plain), always=True)}"
+    native = value.item() if isinstance(value, np.generic) else value
+    if isinstance(native, int | float) and not isinstance(native, bool):
+        return f"{_quote(key)} = {native!r}"
+    return f"{_quote(key)} = {_quote(str(native), always=True)}"
 
 
 def _quote(text: str, *, always: bool = False) -> str:

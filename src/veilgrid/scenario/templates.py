@@ -98,7 +98,7 @@ STREET: Final = Template(
         ("car-3", "home-3", "ev_charger", "", 11, "", "", "", "", 0.92, "", 14, "17:00", "24:00"),
         ("heating-5", "home-5", "heat_pump", 3, "", "", 6, 3, 3, "", "", "", "", "", 3.5),
     ),
-    load_kw={home: _scale_profile(_HOME, 8 + 2 * (at % 3)) for at, home in enumerate(_HOMES)},
+    load_kw={home: _scale_profile(_HOME, 8 + 2 * (index % 3)) for index, home in enumerate(_HOMES)},
     available_kw={
         "roof-1": _scale_profile(_SUN, 8),
         "roof-4": _scale_profile(_SUN, 10),
@@ -131,7 +131,9 @@ FEEDER: Final = Template(
         ("battery-mill", "mill", "battery", "", 1000, 1000, 2000, 500, 500, 0.95, 0.95),
         ("engine-quarry", "quarry", "generator", 800, "", "", "", "", "", "", "", 0.22, 0.0001),
     ),
-    load_kw={name: _scale_profile(_HOME, 4000 + 1500 * at) for at, name in enumerate(_VILLAGES)},
+    load_kw={
+        name: _scale_profile(_HOME, 4000 + 1500 * index) for index, name in enumerate(_VILLAGES)
+    },
     available_kw={
         "solar-park": _scale_profile(_SUN, 3000),
         "wind-harbour": _scale_profile(_WIND, 2000),
@@ -162,7 +164,7 @@ _SETTINGS: Final = """\
 # Settings of this scenario. Lines that begin with # are comments.
 
 name = "{name}"
-description = "{about}"
+description = "{description}"
 
 start = "{day} 00:00"        # the day to plan
 time_zone = "{time_zone}"  # of start and of the times in the tables
@@ -180,7 +182,7 @@ load_power_factor = 0.95          # determines the reactive power of the loads
 _README: Final = """\
 # {name}
 
-{about}. To plan the day:
+{description}. To plan the day:
 
     veilgrid run {folder} --out {folder}-results
 
@@ -239,7 +241,7 @@ def files_of(
     template: Template, *, name: str, folder: str, day: str, time_zone: str
 ) -> dict[str, str]:
     """Return the text of each file of a new folder; ``day`` is its date, e.g. ``2026-05-04``."""
-    about = {"name": name, "about": template.about}
+    labels = {"name": name, "description": template.about}
     tables = _network_tables(template) | {
         "devices.csv": _pad_rows(("device", "bus", "kind", *template.columns), template.devices),
         "load_p_kw.csv": _hourly_table(template.load_kw),
@@ -248,12 +250,12 @@ def files_of(
     }
     if template.heat_kw:
         tables["heat_kw.csv"] = _hourly_table(template.heat_kw)
-    settings, advice = _SETTINGS.format(**about, day=day, time_zone=time_zone), _MEMBER_ADVICE
+    settings, advice = _SETTINGS.format(**labels, day=day, time_zone=time_zone), _MEMBER_ADVICE
     if template.lines:
         settings += _NETWORK_SETTINGS.format(base_kv=template.base_kv)
         advice = _NETWORK_ADVICE.format(types=template.types)
     rows = "".join(f"| {file} | {_ROW_MEANINGS[file]} |\n" for file in ("scenario.toml", *tables))
-    readme = _README.format(**about, folder=folder, files=rows, advice=advice)
+    readme = _README.format(**labels, folder=folder, files=rows, advice=advice)
     return {"README.md": readme, "scenario.toml": settings} | {
         file: "".join(f"# {line}\n" for line in _COMMENTS[file]) + csv_text(*table)
         for file, table in tables.items()

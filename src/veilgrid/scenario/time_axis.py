@@ -54,16 +54,16 @@ def _zone(settings: dict[str, Any], notes: Notes) -> ZoneInfo | None:
         return ZoneInfo(name)
     except (ZoneInfoNotFoundError, ValueError, OSError):
         pass
-    location, known = f"{FILE} key time_zone", available_timezones()
+    location, zone_names = f"{FILE} key time_zone", available_timezones()
     key = _CENTRAL_EUROPE.sub("cet", name.replace(" ", "_").casefold())
     for normalise in (str.casefold, _city):
-        matches = [zone for zone in known if normalise(zone) == key]
+        matches = [zone for zone in zone_names if normalise(zone) == key]
         if len(matches) == 1:
             notes.remark(location, f"is {name!r}, read as {matches[0]}")
             return ZoneInfo(matches[0])
-    advice = suggest_name(name, known) or TEXTS["time_zone"]
+    advice = suggest_name(name, zone_names) or TEXTS["time_zone"]
     if re.search(r"[+-]\d", name):
-        advice = 'name a place, as "Europe/Berlin"; or write the offset behind start, and no zone'
+        advice = 'write a zone such as "Europe/Berlin", or omit it and add the offset to start'
     notes.fault(location, f"is {name!r}, no such zone is known", advice)
     return None
 
@@ -81,7 +81,7 @@ def _start(text: str, zone: ZoneInfo | None, notes: Notes) -> datetime | None:
         problem = f"is {text[:40]!r}, no such date and time exists"
         notes.fault(location, problem, TEXTS["start"])
     elif first is None or second is None or first != second:
-        notes.fault(location, f"is {text!r}, which may be two days", "write 2026-05-04 00:00")
+        notes.fault(location, f"is {text!r}, which is an ambiguous date", "write 2026-05-04 00:00")
     elif first.tzinfo is not None:
         start = first.astimezone(zone or first.tzinfo)
         if start.replace(tzinfo=None) != first.replace(tzinfo=None):
@@ -89,20 +89,20 @@ def _start(text: str, zone: ZoneInfo | None, notes: Notes) -> datetime | None:
         return start
     elif zone is None:
         advice = 'add time_zone, e.g. "Europe/Berlin", or an offset, e.g. +02:00'
-        notes.fault(location, f"is {text!r}, a time on clocks that no zone is named for", advice)
+        notes.fault(location, f"is {text!r}, a local time without a time zone", advice)
     else:
         start = first.replace(tzinfo=zone)
         if start.astimezone(UTC).astimezone(zone).replace(tzinfo=None) == first:
             return start
-        notes.fault(location, f"is {text!r}, which the clocks leave out in {zone}")
+        notes.fault(location, f"is {text!r}, which daylight saving skips in {zone}")
     return None
 
 
 def _intervals_a_day(start: datetime, minutes: int, notes: Notes) -> int | None:
     """Return the number of intervals until the local time of the start recurs."""
     length = (start + _DAY).astimezone(UTC) - start.astimezone(UTC)
-    count, rest = divmod(length, timedelta(minutes=minutes))
-    if rest:
+    count, remainder = divmod(length, timedelta(minutes=minutes))
+    if remainder:
         problem = f"is missing, and intervals of {minutes} minutes do not fill a day"
         notes.fault(f"{FILE} key interval_count", problem)
         return None
@@ -120,7 +120,7 @@ def _zone_by_length(start: datetime, end: datetime, notes: Notes) -> ZoneInfo | 
         if end.astimezone(zone).utcoffset() == start.utcoffset():
             continue
         offset = start.isoformat()[-6:]
-        location, advice = f"{FILE} key start", f'time_zone = "{zone}" says it'
+        location, advice = f"{FILE} key start", f'write time_zone = "{zone}"'
         if end.astimezone(zone).time() == start.time():
             problem = (
                 f"has the offset {offset} only; clocks are read as in {zone}, where they change"

@@ -79,44 +79,47 @@ class TimestampError:
 def parse_times(texts: Sequence[str], horizon: Horizon) -> tuple[Floats, list[TimestampError]]:
     """Return the minutes from the start of the horizon to each time, and the errors.
 
-    A time that cannot be placed is NaN. Times without an offset are on the horizon's clock. The
+    An invalid time is NaN. Times without an offset are in the horizon's time zone. The
     two passes of the hour that is repeated in autumn are told apart by the order of the rows.
     """
     first, end = horizon.local_time(0).date(), horizon.local_time(horizon.interval_count).date()
-    readings = [times_of(text, first) for text in texts]
-    good = [at for at, pair in enumerate(readings) if pair != (None, None)]
+    interpretations = [times_of(text, first) for text in texts]
+    valid = [index for index, pair in enumerate(interpretations) if pair != (None, None)]
     minutes, errors = np.full(len(texts), np.nan), []
-    if bad := [at for at, pair in enumerate(readings) if pair == (None, None)]:
-        text = texts[bad[0]]
+    if invalid := [index for index, pair in enumerate(interpretations) if pair == (None, None)]:
+        text = texts[invalid[0]]
         errors.append(
-            TimestampError(bad, f"is {text[:40]!r}, a time is needed" if text else "is empty")
+            TimestampError(invalid, f"is {text[:40]!r}, a time is needed" if text else "is empty")
         )
-    if not good:
+    if not valid:
         return minutes, errors
-    orders = [[time for at in good if (time := readings[at][order])] for order in (0, 1)]
-    orders = [times for times in orders if len(times) == len(good)]
+    orders = [
+        [time for index in valid if (time := interpretations[index][order])] for order in (0, 1)
+    ]
+    orders = [times for times in orders if len(times) == len(valid)]
     if not orders:
         problem = "has the day first in some rows and the month first in others"
         return minutes, [TimestampError(range(len(texts)), problem)]
 
     def plausibility(times: Sequence[datetime]) -> tuple[int, int]:
-        """Prefer the reading with consecutive days, then the one with more rows in the horizon."""
+        """Prefer the date order with consecutive days, then that with more rows in the horizon."""
         days = [time.date() for time in times]
         return -(max(days) - min(days)).days, sum(first <= day <= end for day in days)
 
     times = max(orders, key=plausibility)
-    text = texts[good[0]]
+    text = texts[valid[0]]
     if times[0].tzinfo is None and times_of(text, first) != times_of(text, first + _DAY):
         times = _with_days(times)
-    minutes[good], misplaced = _minutes_since_start(times, horizon)
+    minutes[valid], dst_errors = _minutes_since_start(times, horizon)
     errors += [
-        replace(error, positions=[good[at] for at in error.positions]) for error in misplaced
+        replace(error, positions=[valid[index] for index in error.positions])
+        for error in dst_errors
     ]
     return _without_jitter(minutes), errors
 
 
 def minutes_of(texts: Sequence[str], horizon: Horizon) -> Floats | TimestampError:
-    """Return the result of :func:`parse_times` if all times can be placed, else an error."""
+    """Return the result of :func:`parse_times` if all times are valid, else an error."""
     minutes, errors = parse_times(texts, horizon)
     return errors[0] if errors else minutes
 
@@ -162,28 +165,30 @@ def repeat_daily(
     A time that daylight saving skips does not occur on that day, and a repeated one occurs twice.
     Times that end at midnight but do not begin there are read as end times.
     """
-    first, end = (horizon.local_time(at).date() for at in (0, horizon.interval_count))
-    clocks: list[datetime] = []
+    first, end = (horizon.local_time(index).date() for index in (0, horizon.interval_count))
+    local_times: list[datetime] = []
     for text in texts:
         time = times_of(text, first)[0]
         if time is None or time.tzinfo is not None or time == times_of(text, end + _DAY)[0]:
             return None
-        clocks.append(time)
-    if len({clock.time() for clock in clocks}) < len(clocks):
+        local_times.append(time)
+    if len({local_time.time() for local_time in local_times}) < len(local_times):
         return None
-    clocks = _with_days(clocks)
-    if len(clocks) > 1:
+    local_times = _with_days(local_times)
+    if len(local_times) > 1:
         are_ends |= (
-            clocks[0].hour + clocks[0].minute > 0
-            and clocks[-1] == clocks[0].replace(hour=0, minute=0) + _DAY
+            local_times[0].hour + local_times[0].minute > 0
+            and local_times[-1] == local_times[0].replace(hour=0, minute=0) + _DAY
         )
-        clocks = [clock - are_ends * (clocks[1] - clocks[0]) for clock in clocks]
+        local_times = [
+            local_time - are_ends * (local_times[1] - local_times[0]) for local_time in local_times
+        ]
     start, zone = datetime.fromisoformat(horizon.start), horizon.zone
     occurrences = [
-        ((moment - start).total_seconds() / 60.0, at)
+        ((moment - start).total_seconds() / 60.0, index)
         for day in range(-1, (end - first).days + 2)
-        for at, clock in enumerate(clocks)
-        for moment in _local_instants(clock + day * _DAY, zone)
+        for index, local_time in enumerate(local_times)
+        for moment in _local_instants(local_time + day * _DAY, zone)
     ]
     begins, rows = zip(*occurrences, strict=True)
     return DailyTimes(np.array(begins), np.array(rows), are_ends)
@@ -208,12 +213,12 @@ def interval_at(text: str, horizon: Horizon, after: int = 0) -> int | str:
     start, step = datetime.fromisoformat(horizon.start), timedelta(minutes=horizon.interval_minutes)
     while True:
         moment = time if time.tzinfo else time.replace(tzinfo=horizon.zone)
-        interval, rest = divmod(moment.astimezone(UTC) - start, step)
+        interval, remainder = divmod(moment.astimezone(UTC) - start, step)
         if time == other or interval >= after:
             break
         time += _DAY
-    if rest:
-        before, following = (f"{horizon.local_time(interval + at):%H:%M}" for at in (0, 1))
+    if remainder:
+        before, following = (f"{horizon.local_time(interval + index):%H:%M}" for index in (0, 1))
         return f"is {text}, intervals begin at {before} and {following}"
     return interval
 
@@ -226,28 +231,30 @@ def _minutes_since_start(
     ambiguous: list[int] = []
     skipped: list[int] = []
     direction = -1 if times[-1].replace(tzinfo=None) < times[0].replace(tzinfo=None) else 1
-    for at in range(len(times))[::direction]:
-        moment = times[at]
+    for index in range(len(times))[::direction]:
+        moment = times[index]
         if moment.tzinfo is None:
             moments = _local_instants(moment, zone)
             if len(moments) > 1:
-                ambiguous.append(at)
+                ambiguous.append(index)
                 seen[moment] += 1
             elif not moments:
-                skipped.append(at)
+                skipped.append(index)
             moment = moments[seen[moment] > 1] if moments else moment.replace(tzinfo=zone)
-        minutes[at] = (moment - start).total_seconds() / 60.0
+        minutes[index] = (moment - start).total_seconds() / 60.0
     errors = []
     # 02:00 may stand for the moment at which clocks jump to 03:00, unless 03:00 has a row too.
     others = np.delete(minutes, skipped)
-    if skipped := sorted(at for at in skipped if times[at].minute or minutes[at] in others):
-        problem = f"is {times[skipped[0]]}, which the clocks leave out in {horizon.time_zone}"
+    if skipped := sorted(
+        index for index in skipped if times[index].minute or minutes[index] in others
+    ):
+        problem = f"is {times[skipped[0]]}, which daylight saving skips in {horizon.time_zone}"
         errors.append(TimestampError(skipped, problem, WITH_OFFSET))
     ordinary = np.delete(minutes, [*ambiguous, *skipped])[::direction]
     ordinary = ordinary[(ordinary >= 0.0) & (ordinary <= horizon.minutes)]
-    ambiguous = [at for at in ambiguous if 0.0 <= minutes[at] <= horizon.minutes]
-    if any(seen[times[at]] > 1 for at in ambiguous) and bool((np.diff(ordinary) < 0.0).any()):
-        problem = f"is {times[ambiguous[0]]}, which the clocks show twice, and rows are in no order"
+    ambiguous = [index for index in ambiguous if 0.0 <= minutes[index] <= horizon.minutes]
+    if any(seen[times[index]] > 1 for index in ambiguous) and bool((np.diff(ordinary) < 0.0).any()):
+        problem = f"is {times[ambiguous[0]]}, which occurs twice that day, and rows are unsorted"
         errors.append(TimestampError(ambiguous, problem, WITH_OFFSET))
     for error in errors:
         minutes[list(error.positions)] = np.nan
@@ -259,9 +266,9 @@ Reading = datetime | None
 
 @lru_cache(maxsize=1 << 16)  # The meters of a table in long form share their times.
 def times_of(text: str, day: date) -> tuple[Reading, Reading]:
-    """Parse a time both day-first and month-first. A reading is ``None`` if it is invalid.
+    """Parse a time both day-first and month-first. An invalid result is ``None``.
 
-    The two readings differ only if the text is ambiguous, as 05/04/2026 is. A range is read as its
+    The two results differ only if the text is ambiguous, as 05/04/2026 is. A range is read as its
     start. A time without an offset is local time, and one without a date falls on ``day``.
     """
     span = _RANGE.fullmatch(text)
@@ -315,10 +322,10 @@ def _build_datetime(match: "re.Match[str]", year: int, month: int, day: int) -> 
     hour, minute, seconds = (int(match[part] or 0) for part in ("hour", "minute", "seconds"))
     if match["half"]:
         hour = hour % 12 + 12 * (match["half"].lower() == "p")
-    days = (hour, minute, seconds) == (24, 0, 0)
+    is_end_of_day = (hour, minute, seconds) == (24, 0, 0)
     try:
-        moment = datetime(year, month, day, hour % 24 if days else hour, minute, seconds)  # noqa: DTZ001
-        return moment.replace(tzinfo=_zone(match["zone"])) + timedelta(days=days)
+        moment = datetime(year, month, day, hour % 24 if is_end_of_day else hour, minute, seconds)  # noqa: DTZ001
+        return moment.replace(tzinfo=_zone(match["zone"])) + timedelta(days=is_end_of_day)
     except (ValueError, OverflowError):
         return None
 

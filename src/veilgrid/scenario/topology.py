@@ -23,7 +23,7 @@ def check_radial(
     """
     neighbours: dict[str, dict[str, int]] = {bus: {} for bus in buses}
     backwards: dict[tuple[str, str], int] = {}
-    group = {bus: bus for bus in buses}
+    component = {bus: bus for bus in buses}
     for line, branch in branches:
         start, end = str(branch.parent), str(branch.child)
         location = f"{FILE} row {line}"
@@ -32,7 +32,7 @@ def check_radial(
         elif end in neighbours[start]:
             problem = f"buses {start} and {end} are already joined in row {neighbours[start][end]}"
             notes.fault(location, problem, "merge parallel branches into one")
-        elif _find_root(group, start) == _find_root(group, end):
+        elif _find_root(component, start) == _find_root(component, end):
             loop = [*path(neighbours, start, end), start]
             notes.fault(
                 location,
@@ -42,7 +42,7 @@ def check_radial(
         else:
             neighbours[start][end] = neighbours[end][start] = line
             backwards[end, start] = line
-            group[_find_root(group, start)] = _find_root(group, end)
+            component[_find_root(component, start)] = _find_root(component, end)
     reached = {slack}
     queue = deque([slack])
     while queue:

@@ -1,4 +1,7 @@
-"""Patterns that identify the columns of meter exports, forecasts and price lists."""
+"""Patterns that identify the columns of meter exports, forecasts and price lists.
+
+A register is one counter of an electricity meter, such as the one for the night tariff.
+"""
 
 import re
 import unicodedata
@@ -66,8 +69,10 @@ def unit_in(label: str) -> str:
         unit = unit_of(text)
         if unit and unit.kind in ("power", "energy", "price", "reactive", "reactive energy"):
             return str(text)
-    words = words_of(label)
-    return next((unit for pattern, unit in _IMPLIED_UNITS if re.fullmatch(pattern, words)), "")
+    header_words = words_of(label)
+    return next(
+        (unit for pattern, unit in _IMPLIED_UNITS if re.fullmatch(pattern, header_words)), ""
+    )
 
 
 def currencies_in(label: str) -> list[str]:
@@ -89,47 +94,51 @@ def load_columns(labels: Mapping[int, str]) -> list[int]:
     Total consumption is preferred to the import from the grid. Tariff registers and phases of the
     same quantity are summed.
     """
-    words = {
+    header_words = {
         position: words_of(label) for position, label in labels.items() if not is_auxiliary(label)
     }
-    words = {
+    header_words = {
         position: text
-        for position, text in words.items()
+        for position, text in header_words.items()
         if not FEED_IN.search(text) and not PRODUCTION.search(text) and "batter" not in text
     }
     for pattern in (CONSUMPTION, IMPORT):
-        if matching := [position for position, text in words.items() if pattern.search(text)]:
+        if matching := [
+            position for position, text in header_words.items() if pattern.search(text)
+        ]:
             stems = {words_of(re.sub(r"\(.*\)", "", labels[position])) for position in matching}
             stems = {"".join(_REGISTER_MARK.sub("", stem).split()).rstrip("12") for stem in stems}
             units = {unit_in(labels[position]) for position in matching}
             return matching if len(stems) == len(units) == 1 else []
-    return list(words) if len(words) == 1 else []
+    return list(header_words) if len(header_words) == 1 else []
 
 
 def forecast_columns(labels: Mapping[int, str]) -> list[int]:
     """Return the column with the expected generation; empty if that is ambiguous."""
-    words = {
+    header_words = {
         position: words_of(label) for position, label in labels.items() if not is_auxiliary(label)
     }
     for pattern in (words_of(PERIOD_ENERGY), "^watts$", PRODUCTION.pattern, ""):
-        matching = [position for position, text in words.items() if re.search(pattern, text)]
+        matching = [position for position, text in header_words.items() if re.search(pattern, text)]
         if matching:
-            is_load = CONSUMPTION.search(words[matching[0]]) or IMPORT.search(words[matching[0]])
+            is_load = CONSUMPTION.search(header_words[matching[0]]) or IMPORT.search(
+                header_words[matching[0]]
+            )
             return matching if len(matching) == 1 and (pattern or not is_load) else []
     return []
 
 
 def price_columns(labels: Mapping[int, str], currency: str) -> list[int]:
     """Return the column with the market price; empty if that is ambiguous."""
-    words = {position: words_of(label) for position, label in labels.items()}
+    header_words = {position: words_of(label) for position, label in labels.items()}
     candidates = [
         position
-        for position in words
-        if "/" in unit_in(labels[position]) or _PRICE.search(words[position])
+        for position in header_words
+        if "/" in unit_in(labels[position]) or _PRICE.search(header_words[position])
     ]
-    candidates = candidates or list(words)
+    candidates = candidates or list(header_words)
     for preferred in ("day ahead", rf"\b{re.escape(currency.casefold())}\b"):
         candidates = [
-            position for position in candidates if re.search(preferred, words[position])
+            position for position in candidates if re.search(preferred, header_words[position])
         ] or candidates
     return candidates if len(candidates) == 1 else []

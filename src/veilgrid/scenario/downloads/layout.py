@@ -1,7 +1,10 @@
 """Find the series of members, devices or prices in a file, in wide or in long form.
 
-The result is a list of parts. Each is a sheet with canonical column names that the table reader
-can interpret, and its rows keep their numbers in the file.
+In wide form each series has a column; in long form a column names the series of each row. A member
+is a customer of the community, and a register is one counter of its meter.
+
+The result is a list of parts. Each is a set of rows with one time axis, which keep their row
+numbers in the file.
 """
 
 import re
@@ -36,7 +39,7 @@ class Term:
 
 @dataclass(frozen=True, slots=True)
 class Part:
-    """Rows that share one time axis. Without ``terms``, the header has the format's own names."""
+    """Rows that share one time axis. Without ``terms``, the header has the standard names."""
 
     rows: Sequence[Line] = field(repr=False)
     terms: Sequence[Term] = ()
@@ -75,11 +78,12 @@ def member_names(raw: RawTable) -> list[str] | None:
     quantities = (headers.CONSUMPTION, headers.IMPORT, headers.GENERIC, headers.PRODUCTION)
     stems = [stem_and_unit(label)[0] for label in data_labels if not TOTALS.fullmatch(label)]
     is_quantity = [any(form.search(words_of(stem)) for form in quantities) for stem in stems]
-    chosen = headers.load_columns(labels)
+    selected_positions = headers.load_columns(labels)
     has_registers = all(
-        headers.TARIFF_REGISTER.search(words_of(labels[position])) for position in chosen
+        headers.TARIFF_REGISTER.search(words_of(labels[position]))
+        for position in selected_positions
     )
-    if all(is_quantity) and chosen and (len(chosen) == 1 or has_registers):
+    if all(is_quantity) and selected_positions and (len(selected_positions) == 1 or has_registers):
         return None
     return list(dict.fromkeys(stems))
 
@@ -144,25 +148,25 @@ def _price_parts(raw: RawTable, rows: list[Line]) -> list[Part]:
     )
     if "sell" in raw.named.values() or is_retail or not labels:
         return [Part(rows)]
-    chosen = headers.price_columns(labels, raw.finder.wanted.currency)
-    if not chosen:
+    selected_positions = headers.price_columns(labels, raw.finder.wanted.currency)
+    if not selected_positions:
         problem = f"has several columns that may be the price: {format_names(labels.values())}"
         setting = f'write price = "{next(iter(labels.values()))}"'
         raw.notes.fault(f"{raw.file} row {raw.head}", problem, raw.advice(setting))
         return []
-    _report_unused(raw, labels, chosen)
-    return [Part(rows, [_term(raw, rows, "buy", chosen[0])])]
+    _report_unused(raw, labels, selected_positions)
+    return [Part(rows, [_term(raw, rows, "buy", selected_positions[0])])]
 
 
 def _mapped_parts(raw: RawTable, rows: list[Line]) -> list[Part]:
     """Return the parts that the setting ``columns`` describes."""
     parts, terms = [], []
-    known = raw.finder.wanted.names
+    known_names = raw.finder.wanted.names
     for name, entries in raw.source.columns.items():
-        if name not in known:
+        if name not in known_names:
             problem = f"has columns for {name}, but no bus or device of that name uses this table"
             raw.notes.fault(
-                raw.file, problem, suggest_name(name, known) or raw.advice("correct columns")
+                raw.file, problem, suggest_name(name, known_names) or raw.advice("correct columns")
             )
             continue
         for entry in entries:
@@ -188,10 +192,10 @@ def _rows_by_name(raw: RawTable, rows: list[Line], needed: Sequence[str]) -> dic
     """Group the rows of a table in long form; empty if no column names members or devices."""
     for position in raw.other_columns():
         cells = raw.cells(rows, position)
-        places = {cell: raw.finder.places(cell) for cell in set(cells) if cell}
+        matches_by_cell = {cell: raw.finder.places(cell) for cell in set(cells) if cell}
         names = {
             cell: matches[0].column
-            for cell, matches in places.items()
+            for cell, matches in matches_by_cell.items()
             if len(matches) == 1 and matches[0].column in raw.finder.wanted.named
         }
         is_key = not raw.is_numeric(rows, position) or headers.IDENTIFIER.search(
@@ -199,7 +203,7 @@ def _rows_by_name(raw: RawTable, rows: list[Line], needed: Sequence[str]) -> dic
         )
         if not is_key or not {*names.values()} & {*(needed or names.values())}:
             continue
-        if unknown := sorted(places.keys() - names.keys()):
+        if unknown := sorted(matches_by_cell.keys() - names.keys()):
             problem = f"names {format_names(unknown)}, which the scenario does not have"
             raw.notes.remark(raw.column(position), f"{problem}; these rows are not read")
         groups: dict[str, list[Line]] = {}
@@ -218,27 +222,27 @@ def _series_parts(
     labels = raw.numeric_columns(rows)
     if raw.source.value:
         position = raw.position(raw.source.value, "value")
-        chosen = [] if position is None else [position]
+        selected_positions = [] if position is None else [position]
     else:
         choose = {LOADS: headers.load_columns, FORECASTS: headers.forecast_columns}.get(raw.table)
-        chosen = choose(labels) if choose else list(labels) if len(labels) == 1 else []
-        if not chosen:
+        selected_positions = choose(labels) if choose else list(labels) if len(labels) == 1 else []
+        if not selected_positions:
             first = next(iter(labels.values()), "...")
             is_long = is_identified or raw.keys
             setting = f'value = "{first}"' if is_long else f'columns = {{ "{name}" = "{first}" }}'
             problem = f"does not say which column holds the values: {format_names(labels.values())}"
             raw.notes.fault(f"{raw.file} row {raw.head}", problem, raw.advice(f"write {setting}"))
         elif not raw.keys and not is_identified:
-            columns = " + ".join(labels[position] for position in chosen)
+            columns = " + ".join(labels[position] for position in selected_positions)
             raw.notes.remark(f"{raw.file} row {raw.head}, column {columns}", f"is read as {name}")
-    if not chosen:
+    if not selected_positions:
         return []
-    _report_unused(raw, labels, chosen)
+    _report_unused(raw, labels, selected_positions)
     return [
         _part(
             raw,
             register_rows,
-            [_term(raw, register_rows, name, position, sign) for position in chosen],
+            [_term(raw, register_rows, name, position, sign) for position in selected_positions],
         )
         for register_rows in _by_register(raw, rows, is_identified=is_identified)
     ]
@@ -328,7 +332,7 @@ def _part(raw: RawTable, rows: list[Line], terms: Sequence[Term]) -> Part:
         bool(raw.source.cumulative),
     )
     if raw.source.cumulative is None and _are_registers(raw, rows, terms):
-        problem = "never falls, so it is read as a meter register and differences are used"
+        problem = "never decreases, so it is read as a meter register and differences are used"
         advice = raw.advice("otherwise write cumulative = false")
         raw.notes.remark(raw.column(terms[0].position), problem, advice)
         return replace(part, is_cumulative=True)
@@ -345,11 +349,11 @@ def _with_zeros(raw: RawTable, rows: list[Line], positions: set[int]) -> list[Li
             else ()
         )
         is_marked = bool(empty) and any(map(headers.NO_CONSUMPTION.fullmatch, cells))
-        is_idle = is_marked or (bool(empty) and raw.source.missing == "zero")
-        count += is_idle
+        is_zero = is_marked or (bool(empty) and raw.source.missing == "zero")
+        count += is_zero
         zeroed = (
             ["0" if position in empty else cell for position, cell in enumerate(cells)]
-            if is_idle
+            if is_zero
             else cells
         )
         filled.append((line, zeroed))
@@ -362,15 +366,17 @@ def _with_zeros(raw: RawTable, rows: list[Line], positions: set[int]) -> list[Li
 
 def _are_registers(raw: RawTable, rows: Sequence[Line], terms: Sequence[Term]) -> bool:
     """Return whether energy columns only count up, in the order of the file or against it."""
-    is_counting = False
+    is_cumulative = False
     for term in terms:
         cells = raw.cells(rows[:2000], term.position)
         values = [value for cell in cells if (value := quantity(cell.replace(",", "."))[0]) >= 0.0]
-        steps = [after - before for before, after in pairwise(values) if after != before]
-        if (term.unit and "h" not in term.unit.lower()) or (steps and min(steps) < 0 < max(steps)):
+        increments = [after - before for before, after in pairwise(values) if after != before]
+        if (term.unit and "h" not in term.unit.lower()) or (
+            increments and min(increments) < 0 < max(increments)
+        ):
             return False
-        is_counting |= len(steps) >= 5 and max(values) > 50.0 * max(map(abs, steps))
-    return is_counting
+        is_cumulative |= len(increments) >= 5 and max(values) > 50.0 * max(map(abs, increments))
+    return is_cumulative
 
 
 def _report_unused(raw: RawTable, labels: Mapping[int, str], chosen: Iterable[int]) -> None:

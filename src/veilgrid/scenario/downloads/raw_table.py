@@ -1,4 +1,8 @@
-"""A time series table before its numbers are parsed: its header, time columns and time zone."""
+"""A time series table before its numbers are parsed: its header, time columns and time zone.
+
+A member is a customer of the community. ``source`` holds the user's options for reading the file,
+from its section of ``scenario.toml``.
+"""
 
 import re
 from collections import Counter
@@ -30,7 +34,7 @@ class RawTable:
         The rows above the header, the header's row number and cells, an optional row of units, and
         the data rows.
     named
-        Columns, by position, whose header is the name of a member, a device or a price.
+        The columns, by position, whose header is the name of a member, a device or a price.
     keys
         Columns that identify the member or device of a row.
     """
@@ -49,58 +53,73 @@ class RawTable:
         self.keys: set[int] = set()
         self._split(sheet.rows)
         ignored = [self.position(label, "ignore") for label in source.ignore]
-        self.ignored = {at for at in ignored if at is not None}
+        self.ignored = {position for position in ignored if position is not None}
         self.named = {
-            at: column
-            for at, label in enumerate(self.header)
-            if at not in self.ignored
+            position: column
+            for position, label in enumerate(self.header)
+            if position not in self.ignored
             for column in self._data_columns(label)
         }
-        stated = {
-            role: at
+        configured = {
+            role: position
             for role in ("date", "time", "end")
             if getattr(source, role)
-            if (at := self.position(getattr(source, role), role)) is not None
+            if (position := self.position(getattr(source, role), role)) is not None
         }
         sample = _sample(self.body)
         # A member may be called "Start" or "time"; a column of times is still not its load.
-        holds_times = [at for at in self.named if any(map(_has_clock, self.cells(sample, at)))]
-        self.named = {at: name for at, name in self.named.items() if at not in holds_times}
+        holds_times = [
+            position
+            for position in self.named
+            if any(map(_has_clock, self.cells(sample, position)))
+        ]
+        self.named = {
+            position: name for position, name in self.named.items() if position not in holds_times
+        }
         reserved = {*self.named, *self.ignored}
-        self.times = time_columns.find_time_columns(self.header, sample, reserved, stated)
+        self.times = time_columns.find_time_columns(self.header, sample, reserved, configured)
 
     def _data_columns(self, label: str) -> list[str]:
         schema = self.finder.wanted
-        places = self.finder.places(label) if label else []
-        return [place.column for place in places if not schema.is_text(place.column)]
+        matches = self.finder.places(label) if label else []
+        return [match.column for match in matches if not schema.is_text(match.column)]
 
     def _split(self, rows: list[Line]) -> None:
         """Locate the header: by known names, or else above the first rows with times."""
-        at, (_, known) = self.finder.header_row(rows)
-        first = None
+        header_index, (_, known_count) = self.finder.header_row(rows)
+        first_data_index = None
         # In long form, the known names appear in the data rows.
-        if any(_has_clock(cell) or _SERIAL_DATE.fullmatch(cell) for cell in rows[at][1]):
-            at, known = 0, 0
-        if not known or not any(map(self._data_columns, rows[at][1])):
-            first = _first_dated_row(rows)
-        if first is not None:
-            width = sum(map(bool, rows[first][1]))
-            above = [index for index in range(first) if sum(map(bool, rows[index][1])) >= width - 1]
-            at = (
-                at
-                if known and at in above[-2:]
+        if any(_has_clock(cell) or _SERIAL_DATE.fullmatch(cell) for cell in rows[header_index][1]):
+            header_index, known_count = 0, 0
+        if not known_count or not any(map(self._data_columns, rows[header_index][1])):
+            first_data_index = _first_dated_row(rows)
+        if first_data_index is not None:
+            width = sum(map(bool, rows[first_data_index][1]))
+            above = [
+                index
+                for index in range(first_data_index)
+                if sum(map(bool, rows[index][1])) >= width - 1
+            ]
+            header_index = (
+                header_index
+                if known_count and header_index in above[-2:]
                 else max(above[-2:], default=-1, key=lambda index: _header_rank(rows[index][1]))
             )
-        self.titles = rows[: max(at, 0)]
-        if at < 0 and first is not None:
-            self.titles, at = rows[:first], first - 1
-            self.head = rows[first][0]
-            self.header = [f"column {number}" for number in range(1, len(rows[first][1]) + 1)]
+        self.titles = rows[: max(header_index, 0)]
+        if header_index < 0 and first_data_index is not None:
+            self.titles, header_index = rows[:first_data_index], first_data_index - 1
+            self.head = rows[first_data_index][0]
+            self.header = [
+                f"column {number}" for number in range(1, len(rows[first_data_index][1]) + 1)
+            ]
         else:
-            self.head, self.header = rows[at]
-        self.body = rows[at + 1 :]
+            self.head, self.header = rows[header_index]
+        self.body = rows[header_index + 1 :]
         self.units: Line | None = None
-        if self.body and (first == at + 2 or self.finder.units_below(self.header, self.body[0][1])):
+        if self.body and (
+            first_data_index == header_index + 2
+            or self.finder.units_below(self.header, self.body[0][1])
+        ):
             is_data = any(map(time_columns.is_time, self.body[0][1]))
             self.units = None if is_data else self.body.pop(0)
 
@@ -110,12 +129,14 @@ class RawTable:
             return time_columns.zone_named(self.source.time_zone)
         positions = self.times.positions
         roles = [role for role in ("time", "date", "end", "interval") if role in positions]
-        for at in (positions[role] for role in roles):
-            if zone := time_columns.zone_named(self.full_label(at)):
+        for position in (positions[role] for role in roles):
+            if zone := time_columns.zone_named(self.full_label(position)):
                 return zone
-            if name := time_columns.unknown_zone(self.full_label(at)):
+            if name := time_columns.unknown_zone(self.full_label(position)):
                 problem = f"names the time zone {name}, which is unknown or ambiguous"
-                self.notes.fault(self.column(at), problem, self.advice('write time_zone = "..."'))
+                self.notes.fault(
+                    self.column(position), problem, self.advice('write time_zone = "..."')
+                )
         stated = time_columns.zone_of_file(self.titles, self.header, self.body)
         if stated is None or not roles:
             return None
@@ -126,22 +147,22 @@ class RawTable:
 
     def find(self, label: str, *, is_exact: bool = False) -> int | None:
         """Return the position of the only column whose header is ``label`` or begins with it."""
-        short = fold_name(label)
+        key = fold_name(label)
         tests = (
             lambda cell: cell == label,
-            lambda cell: fold_name(cell) == short,
-            lambda cell: bool(short) and fold_name(cell).startswith(short),
+            lambda cell: fold_name(cell) == key,
+            lambda cell: bool(key) and fold_name(cell).startswith(key),
         )
         for test in tests[: 1 if is_exact else None]:
-            matching = [at for at, cell in enumerate(self.header) if test(cell)]
+            matching = [position for position, cell in enumerate(self.header) if test(cell)]
             if len(matching) == 1:
                 return matching[0]
         return None
 
     def position(self, label: str, key: str) -> int | None:
         """Return the position of a column that the setting ``key`` names, or report its absence."""
-        at = self.find(label)
-        if at is None:
+        position = self.find(label)
+        if position is None:
             problem = (
                 f"has no single column {quote_text(label)}, which {key} in {SETTINGS_FILE} names"
             )
@@ -149,7 +170,7 @@ class RawTable:
                 suggest_name(label, self.header) or f"its columns are {format_names(self.header)}"
             )
             self.notes.fault(f"{self.file} row {self.head}", problem, advice)
-        return at
+        return position
 
     def full_label(self, at: int) -> str:
         """Return the header of a column, followed by its entry in the row of units."""
@@ -171,13 +192,17 @@ class RawTable:
 
     def time_labels(self, rows: Sequence[Line]) -> list[tuple[str, ...]]:
         """Return the cells of the time columns for each row."""
-        columns = [self.cells(rows, at) for at in self.times.positions.values()]
+        columns = [self.cells(rows, position) for position in self.times.positions.values()]
         return list(zip(*columns, strict=True)) if columns else [()] * len(rows)
 
     def other_columns(self) -> list[int]:
         """Return the positions of the columns that hold neither times nor keys."""
         skipped = {*self.times.positions.values(), *self.times.redundant, *self.ignored, *self.keys}
-        return [at for at, label in enumerate(self.header) if label and at not in skipped]
+        return [
+            position
+            for position, label in enumerate(self.header)
+            if label and position not in skipped
+        ]
 
     def is_numeric(self, rows: Sequence[Line], at: int) -> bool:
         """Return whether a column holds numbers."""
@@ -187,7 +212,11 @@ class RawTable:
 
     def numeric_columns(self, rows: Sequence[Line]) -> dict[int, str]:
         """Return the header of each column of numbers, by position."""
-        return {at: self.header[at] for at in self.other_columns() if self.is_numeric(rows, at)}
+        return {
+            position: self.header[position]
+            for position in self.other_columns()
+            if self.is_numeric(rows, position)
+        }
 
 
 def _has_clock(cell: str) -> bool:
@@ -211,7 +240,7 @@ def _first_dated_row(rows: Sequence[Line]) -> int | None:
     start = [cells for _, cells in rows[:HEAD_ROWS]]
     width = Counter(map(len, start)).most_common(1)[0][0]
     dated = [
-        {at for at, cell in enumerate(cells[:20]) if time_columns.is_time(cell)}
+        {position for position, cell in enumerate(cells[:20]) if time_columns.is_time(cell)}
         if len(cells) >= width - 1 and not cells[0].startswith("#")
         else set()
         for cells in start

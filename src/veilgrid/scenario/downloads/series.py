@@ -1,4 +1,8 @@
-"""Read the files of one time series table and align their rows with the horizon."""
+"""Read the files of one time series table and align their rows with the horizon.
+
+A part is a set of rows with one time axis. Its terms are the columns that are added to, or
+subtracted from, the series of a member or device.
+"""
 
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
@@ -31,7 +35,7 @@ class Column:
 
 @dataclass(frozen=True, slots=True)
 class PartTable:
-    """An interpreted part of a file.
+    """A part of a file whose numbers have been parsed.
 
     Attributes
     ----------
@@ -57,19 +61,21 @@ def read_part(
     series_names = raw.finder.wanted.named
     titles = {role: f"{role} of row" if role in series_names else role for role in roles}
     sheet, schema, labels = _canonical(raw, part, {roles[role]: titles[role] for role in roles})
-    is_dated = bool(roles.keys() - {"interval"})
+    has_timestamps = bool(roles.keys() - {"interval"})
 
     def interpret(hours: float, notes: Notes) -> Table | None:
-        finder = HeaderMatcher(replace(schema, hours=hours))
-        at = len(raw.titles)
-        table = table_of(raw.file, sheet, finder, notes, header_at=at, is_dated=is_dated)
+        matcher = HeaderMatcher(replace(schema, hours=hours))
+        header_index = len(raw.titles)
+        table = table_of(
+            raw.file, sheet, matcher, notes, header_at=header_index, is_dated=has_timestamps
+        )
         if table is None:
             return None
         hidden = [title for role, title in titles.items() if title != role]
-        shown = [
+        visible = [
             name for name in table.header if not name.startswith(_UNUSED) and name not in hidden
         ]
-        return replace(table, header=tuple(shown), labels=labels)
+        return replace(table, header=tuple(visible), labels=labels)
 
     table, alignment = interpret(schema.hours, raw.notes), None
     if table is None or not _has_units(raw, part, schema):
@@ -113,22 +119,22 @@ def _canonical(
 ) -> tuple[Sheet, TableSchema, dict[str, str]]:
     """Return a part with canonical headers, its schema, and the original headers of its series."""
     schema = raw.finder.wanted
-    header = [times.get(at, label) for at, label in enumerate(raw.header)]
+    header = [times.get(position, label) for position, label in enumerate(raw.header)]
     unused = {*raw.times.redundant, *raw.ignored}
-    also = {name: others for name, others in schema.also.items() if not schema.is_text(name)}
+    aliases = {name: others for name, others in schema.also.items() if not schema.is_text(name)}
     optional = [name for name in schema.optional if not schema.is_text(name)]
     schema = replace(
-        schema, also=also, optional=[*optional, *times.values()], texts=[*times.values()]
+        schema, also=aliases, optional=[*optional, *times.values()], texts=[*times.values()]
     )
     rows, labels = list(part.rows), {}
     if part.terms:
         titles = _term_titles(part)
         unit = f"{schema.currency or 'EUR'}/MWh" if raw.table == TARIFF else schema.unit
-        common = schema.written.get("*" if schema.unit else "buy", "")
-        written = {
-            title: term.unit or common for term, title in zip(part.terms, titles, strict=True)
+        default_unit = schema.written.get("*" if schema.unit else "buy", "")
+        file_units = {
+            title: term.unit or default_unit for term, title in zip(part.terms, titles, strict=True)
         }
-        schema = replace(schema, required=(), also={}, names=titles, unit=unit, written=written)
+        schema = replace(schema, required=(), also={}, names=titles, unit=unit, written=file_units)
         unused = set(range(len(header))) - times.keys()
         rows, header = _with_term_columns(part, header, titles)
         labels = {
@@ -136,12 +142,14 @@ def _canonical(
         }
     else:
         rows = [raw.units, *rows] if raw.units else rows
-        for at, title in times.items():
-            if fold_name(title) not in fold_name(raw.header[at]) and words_of(raw.header[at]):
-                raw.notes.remark(raw.column(at), f"is read as {title}")
-    for at in range(len(header)):
-        if at in unused and header[at] not in labels:
-            header[at] = f"{_UNUSED}{at}"
+        for position, title in times.items():
+            if fold_name(title) not in fold_name(raw.header[position]) and words_of(
+                raw.header[position]
+            ):
+                raw.notes.remark(raw.column(position), f"is read as {title}")
+    for position in range(len(header)):
+        if position in unused and header[position] not in labels:
+            header[position] = f"{_UNUSED}{position}"
     return Sheet("", raw.separator, [*raw.titles, (raw.head, header), *rows]), schema, labels
 
 
@@ -149,10 +157,12 @@ def _has_units(raw: RawTable, part: Part, schema: TableSchema) -> bool:
     """Report powers whose unit is given neither by the file nor by its name nor by the settings."""
     if not schema.unit or "/" in schema.unit or "*" in raw.finder.wanted.written:
         return True
-    labels = [term.unit for term in part.terms] or [unit_in(raw.full_label(at)) for at in raw.named]
+    labels = [term.unit for term in part.terms] or [
+        unit_in(raw.full_label(position)) for position in raw.named
+    ]
     if not all(labels):
-        advice = raw.advice('end the name with it, as load_p_kw.csv, or write unit = "kWh"')
-        raw.notes.fault(raw.file, "says no unit", advice)
+        advice = raw.advice('add it to the name, as in load_p_kw.csv, or write unit = "kWh"')
+        raw.notes.fault(raw.file, "states no unit", advice)
     return all(labels)
 
 
@@ -170,7 +180,7 @@ def _with_term_columns(
         return list(part.rows), header
     width = len(header)
     rows = [
-        (line, [*padded[:width], *(padded[at] for at, _ in copies), *cells[width:]])
+        (line, [*padded[:width], *(padded[position] for position, _ in copies), *cells[width:]])
         for line, cells in part.rows
         for padded in [[*cells, *[""] * width]]
     ]

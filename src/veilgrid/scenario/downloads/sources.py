@@ -43,7 +43,7 @@ class Source:
     ignore
         Columns that are not read.
     cumulative
-        True if the numbers are cumulative register readings.
+        True if the numbers are cumulative meter readings.
     missing
         The rule for times without a value, one of :data:`MISSING_RULES`.
     buy, sell
@@ -83,19 +83,21 @@ def section_header(file: str) -> str:
 def read_sources(
     settings: Mapping[str, Any], tables: Sequence[str], notes: Notes
 ) -> dict[str, list[Source]]:
-    """Return the sources that the settings describe for each of the ``tables`` by interval."""
-    known = {section_name(file): file for file in tables}
+    """Return the sources that the settings describe for each time series table."""
+    file_by_section = {section_name(file): file for file in tables}
     sources: dict[str, list[Source]] = {}
     for name, entries in settings.get(SECTIONS, {}).items():
         where = f"{FILE} section {name}"
-        if name not in known:
+        if name not in file_by_section:
             notes.fault(
-                where, "is unknown", suggest_name(name, known) or f"known: {', '.join(known)}"
+                where,
+                "is unknown",
+                suggest_name(name, file_by_section) or f"known: {', '.join(file_by_section)}",
             )
-        elif known[name] == TARIFF and len(entries) > 1:
+        elif file_by_section[name] == TARIFF and len(entries) > 1:
             notes.fault(where, "is listed more than once", "keep one of them")
         else:
-            file = known[name]
+            file = file_by_section[name]
             sources[file] = [_read_source(where, file, raw, settings, notes) for raw in entries]
     return sources
 
@@ -134,7 +136,7 @@ def _convert(key: str, value: Any) -> Any:
             raise ValueError("true or false")
         return value
     if not isinstance(value, str):
-        raise ValueError("a text in quotes")
+        raise ValueError("a string in quotes")
     if key == "missing" and value not in MISSING_RULES:
         raise ValueError(f"one of {', '.join(MISSING_RULES)}")
     if key == "unit" and unit_of(value) is None:
@@ -147,5 +149,5 @@ def _convert(key: str, value: Any) -> Any:
 def _texts(value: Any) -> tuple[str, ...]:
     entries = value if isinstance(value, list) else [value]
     if not entries or not all(isinstance(entry, str | int) for entry in entries):
-        raise ValueError("a text or a list of texts")
+        raise ValueError("a string or a list of strings")
     return tuple(plain(str(entry)) for entry in entries)

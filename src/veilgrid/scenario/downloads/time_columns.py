@@ -103,8 +103,8 @@ def find_time_columns(
 ) -> TimeColumns:
     """Assign roles to columns by their names and their cells.
 
-    Columns in ``reserved`` belong to members or devices. ``stated`` has the roles that the settings
-    give; if there are any, no others are assigned.
+    Columns in ``reserved`` belong to members or devices. ``configured`` has the roles that the
+    settings give; if there are any, no others are assigned.
     """
     candidates: dict[str, list[int]] = {}
     redundant = set()
@@ -119,8 +119,8 @@ def find_time_columns(
             redundant.add(position)
     positions = dict(stated) or _choose(candidates, header, sample)
     label = words_of(header[positions["time"]]) if "time" in positions else ""
-    has_starts = "time" in stated or "end" in candidates or bool(_START.search(label))
-    return TimeColumns(positions, frozenset(redundant - {*positions.values()}), has_starts)
+    has_start_times = "time" in stated or "end" in candidates or bool(_START.search(label))
+    return TimeColumns(positions, frozenset(redundant - {*positions.values()}), has_start_times)
 
 
 def _role(label: str, cells: Sequence[str], *, is_first: bool) -> str:
@@ -147,7 +147,7 @@ def _choose(
     candidates: Mapping[str, Sequence[int]], header: Sequence[str], sample: Sequence[Line]
 ) -> dict[str, int]:
     """Choose one column for each role. Among several, times in UTC are the least ambiguous."""
-    chosen = {
+    position_by_role = {
         role: min(
             positions,
             key=lambda position: (
@@ -160,24 +160,36 @@ def _choose(
     }
 
     def cells(role: str) -> list[str]:
-        return [row[chosen[role]] for _, row in sample if chosen[role] < len(row)]
+        return [
+            row[position_by_role[role]] for _, row in sample if position_by_role[role] < len(row)
+        ]
 
     def has_dates(role: str) -> bool:
         first, second = (times_of(cells(role)[0], date(year, 1, 1)) for year in (2000, 2001))
         return first == second
 
-    if "date" in chosen and len(candidates["date"]) > 1 and "time" not in chosen:
-        chosen["date"] = candidates["date"][0]
-    clock = next((role for role in ("time", "end") if role in chosen and cells(role)), None)
-    if clock and has_dates(clock):
-        chosen.pop("date", None)
-    elif clock == "end" and "end date" in chosen:
-        chosen["date"] = chosen["end date"]
-    elif clock == "time":
-        chosen.pop("end", None)
-    if clock and "interval" in chosen and header[chosen["interval"]] != "interval":
-        del chosen["interval"]
-    return {role: position for role, position in chosen.items() if role in ROW_COLUMNS}
+    if (
+        "date" in position_by_role
+        and len(candidates["date"]) > 1
+        and "time" not in position_by_role
+    ):
+        position_by_role["date"] = candidates["date"][0]
+    time_role = next(
+        (role for role in ("time", "end") if role in position_by_role and cells(role)), None
+    )
+    if time_role and has_dates(time_role):
+        position_by_role.pop("date", None)
+    elif time_role == "end" and "end date" in position_by_role:
+        position_by_role["date"] = position_by_role["end date"]
+    elif time_role == "time":
+        position_by_role.pop("end", None)
+    if (
+        time_role
+        and "interval" in position_by_role
+        and header[position_by_role["interval"]] != "interval"
+    ):
+        del position_by_role["interval"]
+    return {role: position for role, position in position_by_role.items() if role in ROW_COLUMNS}
 
 
 def zone_named(text: str) -> tzinfo | None:

@@ -88,7 +88,7 @@ def convert_bidirectional_charger(
     else:
         values.setdefault("energy_max_mwh", required)
         problem = "the car feeds back only what it has charged since its arrival"
-        advice = "state energy_initial_kwh, energy_min_kwh and energy_max_kwh to let it give more"
+        advice = "state energy_initial_kwh, energy_min_kwh and energy_max_kwh so it can export more"
     if "discharge_efficiency" not in values and "charge_efficiency" in values:
         values["discharge_efficiency"] = values["charge_efficiency"]
         problem += "; its discharge_efficiency is taken to be its charge_efficiency"
@@ -128,20 +128,20 @@ def series_text(columns: Mapping[str, Floats]) -> str:
 
 def check_site_rules(table: Table, devices: Sequence[Device], reading: PartialScenario) -> None:
     """Check the references between devices, and report how inverters and windows are applied."""
-    lines = {row.cells["device"]: row.line for row, _ in reading.devices}
+    line_by_device = {row.cells["device"]: row.line for row, _ in reading.devices}
     sites: dict[str, list[Device]] = {}
     for device in devices:
         sites.setdefault(device.bus, []).append(device)
     for site_devices in sites.values():
         for device, finding in rule_findings(site_devices):
-            location = table.at(lines[device.name], finding.where)
+            location = table.at(line_by_device[device.name], finding.where)
             reading.notes.fault(location, finding.problem, finding.advice)
         for inverter, members in behind_inverters(site_devices).items():
-            location = table.at(lines[inverter.name], "kind")
+            location = table.at(line_by_device[inverter.name], "kind")
             _report_inverter(location, inverter.name, members, site_devices, reading.notes)
     for device in devices if reading.horizon and not reading.notes.findings else ():
         if getattr(device, "window_daily", False) and reading.horizon:
-            location = table.at(lines[device.name], "window_end")
+            location = table.at(line_by_device[device.name], "window_end")
             _report_cut_window(location, device, reading.horizon, reading.notes)
 
 
@@ -160,11 +160,12 @@ def _report_inverter(
 
 
 def _report_cut_window(location: str, device: Any, horizon: Horizon, notes: Notes) -> None:
-    if any(window.before or window.after for window in device.windows(horizon)):
-        is_switched = isinstance(device, FlexibleLoad) and device.is_switched
-        rule = "it runs in the larger part" if is_switched else "each part takes its share"
+    windows: Sequence[Window] = device.windows(horizon)
+    if any(window.before or window.after for window in windows):
+        is_on_off = isinstance(device, FlexibleLoad) and device.is_switched
+        rule = "it runs in the larger part" if is_on_off else "each part takes its share"
         problem = f"the horizon cuts the daily window of {device.name}: {rule}"
-        problem += "" if is_switched else " of the energy"
+        problem += "" if is_on_off else " of the energy"
         notes.remark(
             location, problem, "a horizon that starts outside the window plans it as a whole"
         )

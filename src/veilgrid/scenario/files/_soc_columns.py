@@ -27,7 +27,8 @@ class ChargeColumn(NamedTuple):
 
     Attributes
     ----------
-    column : column of the format
+    column
+        The standard column that it stands for.
     factor
         The conversion factor of its values.
     is_share
@@ -64,7 +65,7 @@ def charge_columns(
         elif interpretation.column in present:
             notes.fault(
                 location,
-                f"says the same as column {interpretation.column}",
+                f"duplicates column {interpretation.column}",
                 "leave one of them out",
             )
         else:
@@ -91,10 +92,10 @@ def _interpret(
     table: Table, name: str, words: list[str], candidates: list[str]
 ) -> ChargeColumn | str:
     """Return the interpretation of a column, or the reason why it is ambiguous."""
-    understood = (*MEGAWATT_HOURS, *PERCENT, *SHARES, *FILLERS, *sum(COLUMN_KEYWORDS.values(), ()))
+    vocabulary = (*MEGAWATT_HOURS, *PERCENT, *SHARES, *FILLERS, *sum(COLUMN_KEYWORDS.values(), ()))
     units = [MEGAWATT_HOURS[token] for token in words if token in MEGAWATT_HOURS]
-    if len(candidates) != 1 or len(units) > 1 or not set(words) <= set(understood):
-        return "speaks of a battery's charge, but not clearly"
+    if len(candidates) != 1 or len(units) > 1 or not set(words) <= set(vocabulary):
+        return "looks like a state of charge, but its meaning is ambiguous"
     if units:
         return ChargeColumn(candidates[0], units[0], is_share=False)
     if set(words) & set(PERCENT):

@@ -47,23 +47,23 @@ def read_branches(reading: PartialScenario) -> None:
     if not is_ideal and not _has_impedances(table, notes):
         return
     check_unknown_columns(table, known_columns, notes)
-    known = None if reading.buses is None else {str(bus.name) for bus in reading.buses}
+    bus_names = None if reading.buses is None else {str(bus.name) for bus in reading.buses}
     for column in ("from_bus", "to_bus"):
-        normalise_spellings(table, column, known or (), notes)
+        normalise_spellings(table, column, bus_names or (), notes)
     if "type" in table.header:
         normalise_spellings(table, "type", TYPE_WORDS, notes, TYPE_WORDS)
-    levels = _infer_nominal_voltages(reading, table)
+    nominal_kv = _infer_nominal_voltages(reading, table)
     branches: list[tuple[int, Branch]] = []
     for row in table.rows:
         ends = [row.cells["from_bus"], row.cells["to_bus"]]
         is_valid = True
         for column, end in zip(("from_bus", "to_bus"), ends, strict=True):
-            if known is not None and end not in known:
-                advice = suggest_name(end, known) if end else ""
+            if bus_names is not None and end not in bus_names:
+                advice = suggest_name(end, bus_names) if end else ""
                 problem = f"bus {end} is not in buses.csv" if end else "is empty"
                 notes.fault(table.at(row.line, column), problem, advice)
                 is_valid = False
-        kilovolt = levels.get(ends[1], reading.settings.get("base_kv", 1.0))
+        kilovolt = nominal_kv.get(ends[1], reading.settings.get("base_kv", 1.0))
         values = _branch_parameters(table, row, kilovolt, reading, is_ideal=is_ideal)
         base_ohm = kilovolt**2 / reading.settings.get("base_mva", 1.0)
         if is_valid:
@@ -79,8 +79,8 @@ def read_branches(reading: PartialScenario) -> None:
             )
             branches.append((row.line, branch))
             reading.branch_rows[row.line] = row
-    slack, marked = reading.settings.get("slack_bus"), _slack_buses(reading)
-    if slack in reading.bus_lines and (slack in marked or not marked):
+    slack, slack_buses = reading.settings.get("slack_bus"), _slack_buses(reading)
+    if slack in reading.bus_lines and (slack in slack_buses or not slack_buses):
         is_complete = len(branches) == len(table.rows)
         topology.check_radial(reading.bus_lines, slack, branches, is_complete, notes)
     reading.branches = branches
@@ -108,7 +108,7 @@ def _infer_nominal_voltages(reading: PartialScenario, table: Table) -> dict[str,
     A bus without a nominal voltage is assigned the result if that differs from ``base_kv``.
     """
     stated = {str(bus.name): bus.nominal_kv for bus in reading.buses or () if bus.nominal_kv}
-    levels = dict[str, float]()
+    nominal_kv = dict[str, float]()
     lines = []
     for row in table.rows:
         ends = row.cells["from_bus"], row.cells["to_bus"]
@@ -116,23 +116,23 @@ def _infer_nominal_voltages(reading: PartialScenario, table: Table) -> dict[str,
         if transformer is None:
             lines.append(ends)
         else:
-            levels.setdefault(ends[0], transformer.high_kv)
-            levels.setdefault(ends[1], transformer.low_kv)
-    before = -1
-    while len(levels) > before:
-        before = len(levels)
+            nominal_kv.setdefault(ends[0], transformer.high_kv)
+            nominal_kv.setdefault(ends[1], transformer.low_kv)
+    previous_count = -1
+    while len(nominal_kv) > previous_count:
+        previous_count = len(nominal_kv)
         for start, end in lines:
-            if start in levels or end in levels:
-                levels.setdefault(start, levels.get(end, 0.0))
-                levels.setdefault(end, levels[start])
+            if start in nominal_kv or end in nominal_kv:
+                nominal_kv.setdefault(start, nominal_kv.get(end, 0.0))
+                nominal_kv.setdefault(end, nominal_kv[start])
     base = reading.settings.get("base_kv")
     reading.buses = reading.buses and [
         bus
-        if bus.nominal_kv or levels.get(str(bus.name), base) == base
-        else replace(bus, nominal_kv=levels[str(bus.name)])
+        if bus.nominal_kv or nominal_kv.get(str(bus.name), base) == base
+        else replace(bus, nominal_kv=nominal_kv[str(bus.name)])
         for bus in reading.buses
     ]
-    return levels | stated
+    return nominal_kv | stated
 
 
 def _branch_parameters(
@@ -144,39 +144,46 @@ def _branch_parameters(
         if row.cells.get(column, ""):
             stated[column] = _branch_number(table, row, column, notes)
     base_mva = reading.settings.get("base_mva", 1.0)
-    ohm, length = kilovolt**2 / base_mva, stated.get("length_km")
-    kind, name = None, row.cells.get("type", "")
+    base_ohm, length = kilovolt**2 / base_mva, stated.get("length_km")
+    line_type, name = None, row.cells.get("type", "")
     if name in TRANSFORMER_TYPES:
         transformer = TRANSFORMER_TYPES[name]
-        share = base_mva / transformer.rating_mva / 100.0
+        pu_per_percent = base_mva / transformer.rating_mva / 100.0
         reactive = math.sqrt(transformer.vk_percent**2 - transformer.vkr_percent**2)
-        impedance = {"r_pu": transformer.vkr_percent * share, "x_pu": reactive * share}
+        impedance = {
+            "r_pu": transformer.vkr_percent * pu_per_percent,
+            "x_pu": reactive * pu_per_percent,
+        }
         return DEFAULTS | impedance | {"rating_mva": transformer.rating_mva} | stated
     if name:
-        kind = LINE_TYPES.get(name)
-        if kind is None:
+        line_type = LINE_TYPES.get(name)
+        if line_type is None:
             advice = suggest_name(name, (*LINE_TYPES, *TRANSFORMER_TYPES)) or "give r_ohm and x_ohm"
             notes.fault(table.at(row.line, "type"), f"is {name!r}, no such type is known", advice)
     values = DEFAULTS | ({"r_pu": 0.0, "x_pu": 0.0} if is_ideal else {})
     for symbol, per_km in (("r", "r_ohm_per_km"), ("x", "x_ohm_per_km"), ("b", "c_nf_per_km")):
-        value_per_km = stated.get(per_km, getattr(kind, per_km, None))
+        value_per_km = stated.get(per_km, getattr(line_type, per_km, None))
         if f"{symbol}_ohm" in stated:
-            values[f"{symbol}_pu"] = stated[f"{symbol}_ohm"] / ohm
+            values[f"{symbol}_pu"] = stated[f"{symbol}_ohm"] / base_ohm
         elif value_per_km is not None and length is not None:
             siemens = 2e-9 * math.pi * FREQUENCY_HZ * value_per_km * length
-            values[f"{symbol}_pu"] = siemens * ohm if symbol == "b" else value_per_km * length / ohm
+            values[f"{symbol}_pu"] = (
+                siemens * base_ohm if symbol == "b" else value_per_km * length / base_ohm
+            )
     ampere = stated.get(
-        "rating_a", 1e3 * stated.get("rating_ka", getattr(kind, "max_a", 0.0) / 1e3)
+        "rating_a", 1e3 * stated.get("rating_ka", getattr(line_type, "max_a", 0.0) / 1e3)
     )
     if ampere:
         values["rating_mva"] = math.sqrt(3.0) * kilovolt * ampere / 1e3
     values |= stated
     for column in ("r_pu", "x_pu"):
         if column not in values:
-            needs_length = kind is not None or f"{column[0]}_ohm_per_km" in stated
+            needs_length = line_type is not None or f"{column[0]}_ohm_per_km" in stated
             where = table.at(row.line, "length_km" if needs_length else column)
-            if not name or kind is not None:
-                notes.fault(where, "is empty", "a line of a type needs its length" * needs_length)
+            if not name or line_type is not None:
+                notes.fault(
+                    where, "is empty", "a line given by its type needs a length" * needs_length
+                )
             values[column] = 0.0
     return values
 
@@ -199,7 +206,7 @@ def _branch_number(table: Table, row: Row, column: str, notes: Notes) -> float:
             table.at(row.line, column), f"is {row.cells.written(column)}, must be > 0", advice
         )
     elif column == "ratio" and not 0.5 <= value <= 2.0:
-        advice = "of the per-unit voltages of from_bus and to_bus at no load; usually 1"
+        advice = "it is the no-load ratio of the per-unit voltages of from_bus and to_bus"
         notes.fault(table.at(row.line, column), f"is {value:g}, must be in 0.5 … 2", advice)
     elif value < 0.0:
         notes.fault(table.at(row.line, column), f"is {value:g}, must be >= 0")
@@ -226,6 +233,6 @@ def format_branches(scenario: Content) -> str:
         (branch.parent, branch.child, *(figure(getattr(branch, f)) for f in columns.values()))
         for branch in branches
     )
-    further, cells = zero_sequence_cells(branches)
+    extra_columns, cells = zero_sequence_cells(branches)
     lines = ((*row, *extra_cells) for row, extra_cells in zip(rows, cells, strict=True))
-    return csv_text((*BRANCH_COLUMNS[:2], *columns, *further), lines)
+    return csv_text((*BRANCH_COLUMNS[:2], *columns, *extra_columns), lines)

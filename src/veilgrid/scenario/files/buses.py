@@ -17,7 +17,7 @@ from veilgrid.tables.reader import (
 )
 
 LIMITS = ("voltage_min_pu", "voltage_max_pu")
-_LIMIT_ADVICE = "per-unit of the bus's nominal voltage; an empty cell is the limit of scenario.toml"
+_LIMIT_ADVICE = "in per-unit of the bus's nominal voltage; if empty, scenario.toml applies"
 OPTIONAL_COLUMNS = {
     "voltage_min_pu": ("voltage_min_pu", VOLTAGE_RANGE_PU, _LIMIT_ADVICE),
     "voltage_max_pu": ("voltage_max_pu", VOLTAGE_RANGE_PU, _LIMIT_ADVICE),
@@ -94,23 +94,28 @@ def _check_limits(
     margin = reading.settings.get("voltage_margin_pu", 0.0)
     if low + margin >= high - margin:
         margin_text = f" with a margin of {margin:g}" if margin else ""
-        problem = f"leaves nothing between {low:g} and {high:g}{margin_text}"
+        problem = f"leaves no feasible range between {low:g} and {high:g}{margin_text}"
         reading.notes.fault(table.at(row.line, column), problem)
 
 
 def _check_slack(reading: PartialScenario, table: Table, first_line: dict[str, int]) -> None:
     notes, slack = reading.notes, reading.settings.get("slack_bus")
-    marked = [row for row in table.rows if row.cells["kind"] == "slack"]
+    slack_rows = [row for row in table.rows if row.cells["kind"] == "slack"]
     if slack is not None and table.rows and slack not in first_line:
         location = f"{SETTINGS_FILE} key slack_bus"
         notes.fault(location, f"bus {slack} is not in buses.csv", suggest_name(slack, first_line))
-    if len(marked) > 1:
-        lines = " and ".join(str(row.line) for row in marked)
+    if len(slack_rows) > 1:
+        lines = " and ".join(str(row.line) for row in slack_rows)
         notes.fault(table.file, f"rows {lines} are of kind slack, one substation is needed")
-    elif not marked and table.rows:
+    elif not slack_rows and table.rows:
         notes.fault(table.file, "no bus is of kind slack", "mark the substation")
-    elif marked and slack is not None and slack in first_line and marked[0].cells["bus"] != slack:
-        location = table.at(marked[0].line, "kind")
+    elif (
+        slack_rows
+        and slack is not None
+        and slack in first_line
+        and slack_rows[0].cells["bus"] != slack
+    ):
+        location = table.at(slack_rows[0].line, "kind")
         advice = "correct one of the two"
         notes.fault(location, f"is slack, but slack_bus in {SETTINGS_FILE} is {slack}", advice)
 

@@ -32,7 +32,7 @@ CONTRACT_COLUMNS = (
     *("peak_reached_mw", "import_max_mw", "export_max_mw"),
 )
 PRICE_MIN, PEAK_PRICE_MIN = 1.0, 20.0
-"""In a hard currency, prices per MWh and per MW below these were probably meant per kWh and per kW.
+"""In a major currency, lower prices per MWh and per MW were probably meant per kWh and per kW.
 """
 WIRING_COLUMNS = ("phase", "fuse_a")
 """Further columns, which are written only where a contract uses them."""
@@ -45,22 +45,23 @@ CONTRACT_FILES = (FILE, *(f"{price}.csv" for price in PRICES), *LIMIT_FILES, ENV
 
 def read_contracts(reading: PartialScenario) -> tuple[Contract, ...]:
     """Read all contracts and report every error."""
-    fields: dict[str, dict[str, Any]] = {}
+    fields_by_bus: dict[str, dict[str, Any]] = {}
     table = reading.table(FILE, CONTRACT_COLUMNS[:1], (*CONTRACT_COLUMNS[1:], *WIRING_COLUMNS))
     if table is not None:
         check_unknown_columns(table, (*CONTRACT_COLUMNS, *WIRING_COLUMNS), reading.notes)
-        known = [str(bus.name) for bus in reading.buses or ()]
-        normalise_spellings(table, "bus", known, reading.notes)
-        _read_rows(reading, table, fields)
+        bus_names = [str(bus.name) for bus in reading.buses or ()]
+        normalise_spellings(table, "bus", bus_names, reading.notes)
+        _read_rows(reading, table, fields_by_bus)
     for price in PRICES:
-        _read_prices(reading, price, fields)
+        _read_prices(reading, price, fields_by_bus)
     for file, field in LIMIT_FILES.items():
-        _read_limits(reading, file, field, fields)
-    _read_envelope(reading, fields)
-    _check_units(reading, fields)
-    _report_phase_limits(reading, fields)
+        _read_limits(reading, file, field, fields_by_bus)
+    _read_envelope(reading, fields_by_bus)
+    _check_units(reading, fields_by_bus)
+    _report_phase_limits(reading, fields_by_bus)
     return tuple(
-        Contract(bus=BusId(bus), **contract_fields) for bus, contract_fields in fields.items()
+        Contract(bus=BusId(bus), **contract_fields)
+        for bus, contract_fields in fields_by_bus.items()
     )
 
 
@@ -123,11 +124,11 @@ def _check_units(reading: PartialScenario, fields: dict[str, dict[str, Any]]) ->
 
 
 def _is_known(reading: PartialScenario, location: str, bus: str) -> bool:
-    known = None if reading.buses is None else {str(bus.name) for bus in reading.buses}
-    if known is None or bus in known:
+    bus_names = None if reading.buses is None else {str(bus.name) for bus in reading.buses}
+    if bus_names is None or bus in bus_names:
         return True
     problem = f"bus {bus} is not in buses.csv" if bus else "is empty"
-    reading.notes.fault(location, problem, suggest_name(bus, known) if bus else "")
+    reading.notes.fault(location, problem, suggest_name(bus, bus_names) if bus else "")
     return False
 
 
@@ -178,7 +179,7 @@ def _read_envelope(reading: PartialScenario, fields: dict[str, dict[str, Any]]) 
         problem += f", in the unit of {loads.name}"
         files = {**reading.files, ENVELOPE_FILE: replace(file, unit=loads.unit)}
         reading = replace(reading, files=files)
-    advice = "the names export_max_kw.csv and import_max_kw.csv say the direction and the unit"
+    advice = "the names export_max_kw.csv and import_max_kw.csv state direction and unit"
     reading.notes.remark(file.name, problem, advice)
     _read_limits(reading, ENVELOPE_FILE, "export_limits_mw", fields)
 
@@ -204,7 +205,9 @@ def format_contracts(scenario: Content) -> dict[str, str]:
     if not scenario.contracts:
         return {}
     varying: dict[str, dict[str, Floats]] = {price: {} for price in PRICES}
-    is_wired = any(contract.phase or contract.fuse_a < np.inf for contract in scenario.contracts)
+    has_phase_columns = any(
+        contract.phase or contract.fuse_a < np.inf for contract in scenario.contracts
+    )
     rows = []
     for contract in scenario.contracts:
         cells: list[object] = [contract.bus]
@@ -215,9 +218,11 @@ def format_contracts(scenario: Content) -> dict[str, str]:
                 series = None
             cells.append("" if series is None else figure(float(series[0])))
         numbers = [getattr(contract, column) for column in CONTRACT_COLUMNS[len(cells) :]]
-        wiring = (contract.phase, figure(contract.fuse_a)) if is_wired else ()
-        rows.append((*cells, *map(figure, numbers), *wiring))
-    files = {FILE: csv_text((*CONTRACT_COLUMNS, *(WIRING_COLUMNS if is_wired else ())), rows)}
+        phase_cells = (contract.phase, figure(contract.fuse_a)) if has_phase_columns else ()
+        rows.append((*cells, *map(figure, numbers), *phase_cells))
+    files = {
+        FILE: csv_text((*CONTRACT_COLUMNS, *(WIRING_COLUMNS if has_phase_columns else ())), rows)
+    }
     files |= {f"{price}.csv": series_text(series) for price, series in varying.items() if series}
     for file, field in LIMIT_FILES.items():
         limits = {str(contract.bus): getattr(contract, field) for contract in scenario.contracts}

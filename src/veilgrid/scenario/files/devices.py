@@ -76,7 +76,7 @@ RULE_COLUMNS = (
     "charger_max_mw",
     "phase",
 )
-"""The columns of the household rules in docs/device-models.md."""
+"""The columns of the additional device constraints in docs/device-models.md."""
 KNOWN_COLUMNS = (*DEVICE_COLUMNS, *FURTHER_DEVICE_COLUMNS, *RULE_COLUMNS)
 SPARSE_COLUMNS = ("energy_min_mwh", "can_be_off")
 """The optional columns that are written only if a device uses them."""
@@ -113,17 +113,17 @@ def read_device_rows(reading: PartialScenario) -> None:
     if table is None:
         return
     reading.devices_table = table
-    charges = charge_columns(table, known_columns, notes)
+    soc_columns = charge_columns(table, known_columns, notes)
     # A column that only resembles a rule column, such as charger_type, is not an error.
     rules = [column for column in RULE_COLUMNS if column in table.header]
     check_unknown_columns(
-        table, (*DEVICE_COLUMNS, *FURTHER_DEVICE_COLUMNS, *rules, *charges), notes
+        table, (*DEVICE_COLUMNS, *FURTHER_DEVICE_COLUMNS, *rules, *soc_columns), notes
     )
     normalise_spellings(table, "kind", DEVICE_KINDS, notes, DEVICE_WORDS)
-    known = None if reading.buses is None else {str(bus.name) for bus in reading.buses}
-    normalise_spellings(table, "bus", known or (), notes)
+    bus_names = None if reading.buses is None else {str(bus.name) for bus in reading.buses}
+    normalise_spellings(table, "bus", bus_names or (), notes)
     first_line: dict[str, int] = {}
-    needed: dict[str, str] = {}
+    missing_columns: dict[str, str] = {}
     for row in table.rows:
         name, bus, kind = (row.cells[column] for column in ("device", "bus", "kind"))
         if not name:
@@ -133,16 +133,18 @@ def read_device_rows(reading: PartialScenario) -> None:
         elif name in first_line:
             problem = f"device {name} is already in row {first_line[name]}"
             notes.fault(table.at(row.line, "device"), problem)
-        if known is not None and bus not in known:
+        if bus_names is not None and bus not in bus_names:
             problem = f"bus {bus} is not in buses.csv" if bus else "is empty"
-            notes.fault(table.at(row.line, "bus"), problem, suggest_name(bus, known) if bus else "")
+            notes.fault(
+                table.at(row.line, "bus"), problem, suggest_name(bus, bus_names) if bus else ""
+            )
         if kind not in DEVICE_KINDS:
             advice = suggest_name(kind, DEVICE_KINDS) or f"one of {', '.join(DEVICE_KINDS)}"
             problem = f"is {quote_text(row.cells.written('kind'))}, not a kind of device"
             notes.fault(table.at(row.line, "kind"), problem, advice)
             continue
-        values = _device_values(table, row, kind, needed, reading)
-        for column, interpretation in charges.items():
+        values = _device_values(table, row, kind, missing_columns, reading)
+        for column, interpretation in soc_columns.items():
             if interpretation is not None:
                 _add_charge(table, row, column, interpretation, values, notes)
         resolve_daily_window(table, row, values, reading)
@@ -151,7 +153,7 @@ def read_device_rows(reading: PartialScenario) -> None:
         if name and name not in first_line:
             reading.devices.append((row, values))
         first_line.setdefault(name, row.line)
-    for column, kind in needed.items():
+    for column, kind in missing_columns.items():
         notes.fault(f"{table.file} row 1, column {column}", f"is missing, a {kind} needs it")
 
 
@@ -181,7 +183,7 @@ def _parse_cell(
 def _device_values(
     table: Table, row: Row, kind: str, needed: dict[str, str], reading: PartialScenario
 ) -> dict[str, Any]:
-    """Read the values of one device. Required columns that are absent are added to ``needed``."""
+    """Read the values of one device. Absent required columns go to ``missing_columns``."""
     notes, fields, values = reading.notes, _row_fields(row), dict[str, Any]()
     for column, field in fields.items():
         has_default = field.default is not dataclasses.MISSING
@@ -195,14 +197,14 @@ def _device_values(
                 notes.fault(location, f"is empty, a {kind} needs it")
             continue
         if field.type is str:
-            written = row.cells.written(column)
-            values[column] = read_phase(written) if column == "phase" else written
+            original = row.cells.written(column)
+            values[column] = read_phase(original) if column == "phase" else original
             if values[column] is None:
-                notes.fault(location, f"is {quote_text(written)}", PHASE_ADVICE)
+                notes.fault(location, f"is {quote_text(original)}", PHASE_ADVICE)
                 del values[column]
             continue
-        after = values.get("window_start", -1) + 1
-        value, problem, advice = _parse_cell(text, field.type, reading.horizon, after)
+        earliest = values.get("window_start", -1) + 1
+        value, problem, advice = _parse_cell(text, field.type, reading.horizon, earliest)
         if problem:
             notes.fault(location, problem, advice)
         else:
@@ -243,8 +245,8 @@ def _add_charge(
         return
     value, problem = number(text)
     if _model_kind(row) != Battery.kind:
-        written, kind = row.cells.written(column), row.cells["kind"]
-        notes.remark(location, f"is {written}, a {kind} does not use it")
+        original, kind = row.cells.written(column), row.cells["kind"]
+        notes.remark(location, f"is {original}, a {kind} does not use it")
     elif problem:
         notes.fault(location, problem)
     elif not interpretation.is_share:
@@ -269,17 +271,15 @@ def build_devices(reading: PartialScenario) -> list[Device]:
         if series is not None:
             zeros = np.zeros(horizon.interval_count)
             arguments[series] = reading.series.get(series, {}).get(name, zeros)
-        device = DEVICE_KINDS[kind](name=name, bus=BusId(row.cells["bus"]), **arguments)
-        findings = list(device.findings(horizon))
-        if not findings and not getattr(reading, "is_best_effort", False):
-            findings = list(device.unmet(horizon))
-        for finding in findings:
-            location = table.at(row.line, finding.where)
-            if finding.where == series:
+        device: Device = DEVICE_KINDS[kind](name=name, bus=BusId(row.cells["bus"]), **arguments)
+        errors = list(device.findings(horizon))
+        if not errors and not getattr(reading, "is_best_effort", False):
+            errors = list(device.unmet(horizon))
+        for error in errors:
+            location = table.at(row.line, error.where)
+            if error.where == series:
                 location = f"{series}.csv column {name}"
-            reading.notes.fault(
-                location, _describe_in_file_units(table, row, finding), finding.advice
-            )
+            reading.notes.fault(location, _describe_in_file_units(table, row, error), error.advice)
         devices.append(device)
     check_site_rules(table, devices, reading)
     return devices
@@ -290,9 +290,9 @@ def _describe_in_file_units(table: Table, row: Row, finding: Finding) -> str:
     if finding.where in table.in_kilo:
         return in_kilo(finding.problem, has_figures=True)
     is_window = finding.where in ("window_start", "window_end") and finding.where in row.cells
-    written = row.cells.written(finding.where) if is_window else ""
-    if ":" in written:
-        return f"{written} is interval {finding.problem.removeprefix('is ')}"
+    original = row.cells.written(finding.where) if is_window else ""
+    if ":" in original:
+        return f"{original} is interval {finding.problem.removeprefix('is ')}"
     return finding.problem
 
 
@@ -334,12 +334,12 @@ def format_cops(scenario: Content) -> dict[str, str]:
 def format_devices(scenario: Content) -> str:
     """Return the text of ``devices.csv``."""
     devices = scenario.devices
-    further = [
+    extra_columns = [
         column
         for column in (*FURTHER_DEVICE_COLUMNS, *RULE_COLUMNS)
         if any(_is_written(device, column) for device in devices)
     ]
-    columns = (*DEVICE_COLUMNS, *further)
+    columns = (*DEVICE_COLUMNS, *extra_columns)
     rows = (
         (
             device.name,

@@ -1,6 +1,6 @@
 """The standard types of cables, overhead lines and transformers.
 
-The data come from the standard type library of pandapower [pandapower std types], which took them
+The data come from the standard type library of pandapower, which took them
 from data sheets and handbooks. A test compares both tables.
 """
 

@@ -43,8 +43,8 @@ def read_loads(reading: PartialScenario, file: str) -> Floats | None:
     header = set(table.header)
     indices = [index for index, name in enumerate(names) if name in header]
     present = [names[index] for index in indices]
-    rule = _not_negative_load if file == "load_p_mw.csv" else lambda value: ""  # noqa: ARG005
-    values = reading.values(table, present, rule)
+    check_value = _not_negative_load if file == "load_p_mw.csv" else lambda value: ""  # noqa: ARG005
+    values = reading.values(table, present, check_value)
     if values is None or not is_complete:
         return None
     loads = np.zeros((len(names), values.shape[1]))
@@ -77,7 +77,7 @@ def _check_columns(
         if TOTALS.fullmatch(column):
             notes.remark(location, "is not read: it holds totals")
         elif is_auxiliary(column) and not absent:
-            notes.remark(location, f"is not read: it is no {entity}")
+            notes.remark(location, f"is not read: it is not a {entity}")
         elif any(isfinite(quantity(cell)[0]) for cell in cells):
             advice = (
                 f'add it there, or write ignore = ["{column}"] under {section} in scenario.toml'

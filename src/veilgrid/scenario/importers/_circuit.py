@@ -1,8 +1,8 @@
 """The electrical model of a pandapower net: its nodes, branches and power flow.
 
 pandapower merges busbars and resolves tap changers, half-open cables, three-winding transformers
-and couplers with an impedance into one branch table [MATPOWER 3.2]. This module reads that table,
-so that a scenario has exactly the network that pandapower computes with.
+and couplers with an impedance into one branch table in MATPOWER's format. This module reads that
+table, so that a scenario has exactly the network that pandapower computes with.
 """
 
 import cmath
@@ -75,9 +75,12 @@ class PiBranch:
         """Return the complex power that enters at each end at the given voltages, in MVA."""
         current = self.through(start, end)
         rotation = cmath.rect(self.ratio, -math.radians(self.shift_degree))
-        near = current / rotation + self.shunts[0] * start
-        far = self.shunts[1] * end - current
-        return start * near.conjugate() * BASE_MVA, end * far.conjugate() * BASE_MVA
+        start_current = current / rotation + self.shunts[0] * start
+        end_current = self.shunts[1] * end - current
+        return (
+            start * start_current.conjugate() * BASE_MVA,
+            end * end_current.conjugate() * BASE_MVA,
+        )
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -152,33 +155,33 @@ def solve_circuit(net: Any, notes: Notes) -> Circuit | None:
             runpp(net)
     except LoadflowNotConverged:
         is_solved = False
-        problem = "pandapower finds no power flow as the net stands"
+        problem = "pandapower's power flow does not converge for this net"
         notes.remark("net", problem, "its loads may be more than the network can carry")
     except NET_FAULTS as error:
         notes.fault("net", f"pandapower cannot compute it: {str(error) or type(error).__name__}")
         return None
     ppc, lookups = net._ppc, net._pd2ppc_lookups
     has_supply = ppc["bus"][:, 1] != OUT_OF_SERVICE
-    places = {bus: int(lookups["bus"][bus]) for bus, _ in active_elements(net, "bus")}
-    node_of = {bus: node for bus, node in places.items() if node >= 0 and has_supply[node]}
-    links = _read_branches(net, ppc, has_supply)
-    known = set(node_of.values())
-    inner = {
-        end: f"star of {link.names[0]}"
-        for link in links
-        for end in (link.start, link.end)
-        if end not in known
+    node_by_bus = {bus: int(lookups["bus"][bus]) for bus, _ in active_elements(net, "bus")}
+    node_of = {bus: node for bus, node in node_by_bus.items() if node >= 0 and has_supply[node]}
+    branches = _read_branches(net, ppc, has_supply)
+    bus_nodes = set(node_of.values())
+    auxiliary_nodes = {
+        end: f"star of {branch.names[0]}"
+        for branch in branches
+        for end in (branch.start, branch.end)
+        if end not in bus_nodes
     }
     admittance = (ppc["bus"][:, 4] + 1j * ppc["bus"][:, 5]) / BASE_MVA
     return Circuit(
         node_of=node_of,
-        nominal_kv={node: float(ppc["bus"][node, 9]) for node in (*known, *inner)},
-        links=links,
-        shunts={node: complex(admittance[node]) for node in known if admittance[node]},
-        inner=inner,
+        nominal_kv={node: float(ppc["bus"][node, 9]) for node in (*bus_nodes, *auxiliary_nodes)},
+        links=branches,
+        shunts={node: complex(admittance[node]) for node in bus_nodes if admittance[node]},
+        inner=auxiliary_nodes,
         voltage={
             node: cmath.rect(ppc["bus"][node, 7], math.radians(ppc["bus"][node, 8]))
-            for node in (*known, *inner)
+            for node in (*bus_nodes, *auxiliary_nodes)
         },
         is_solved=is_solved,
     )
@@ -186,45 +189,48 @@ def solve_circuit(net: Any, notes: Notes) -> Circuit | None:
 
 def _read_branches(net: Any, ppc: dict[str, Any], has_supply: Any) -> list[PiBranch]:
     """Read the supplied, in-service branches from pandapower's internal branch table."""
-    from pandapower.pypower import idx_brch as at
+    from pandapower.pypower import idx_brch
 
-    branch = np.real(ppc["branch"])
+    branch_table = np.real(ppc["branch"])
     scale = float(ppc["baseMVA"]) / BASE_MVA
-    links = []
+    branches = []
     for row, (name, rating) in _branch_labels(net).items():
-        entry = branch[row]
-        start, end = int(entry[at.F_BUS]), int(entry[at.T_BUS])
-        if not (entry[at.BR_STATUS] and has_supply[start] and has_supply[end]):
+        entry = branch_table[row]
+        start, end = int(entry[idx_brch.F_BUS]), int(entry[idx_brch.T_BUS])
+        if not (entry[idx_brch.BR_STATUS] and has_supply[start] and has_supply[end]):
             continue
         # An asymmetric impedance has no symmetric equivalent, so the mean of both directions is
         # used.
         impedance = complex(
-            entry[at.BR_R] + entry[at.BR_R_ASYM] / 2.0, entry[at.BR_X] + entry[at.BR_X_ASYM] / 2.0
+            entry[idx_brch.BR_R] + entry[idx_brch.BR_R_ASYM] / 2.0,
+            entry[idx_brch.BR_X] + entry[idx_brch.BR_X_ASYM] / 2.0,
         )
-        near = complex(entry[at.BR_G], entry[at.BR_B]) / 2.0
-        far = near + complex(entry[at.BR_G_ASYM], entry[at.BR_B_ASYM]) / 2.0
-        ratio = float(entry[at.TAP]) or 1.0
-        links.append(
+        start_shunt = complex(entry[idx_brch.BR_G], entry[idx_brch.BR_B]) / 2.0
+        end_shunt = (
+            start_shunt + complex(entry[idx_brch.BR_G_ASYM], entry[idx_brch.BR_B_ASYM]) / 2.0
+        )
+        ratio = float(entry[idx_brch.TAP]) or 1.0
+        branches.append(
             PiBranch(
                 names=(name,),
                 start=start,
                 end=end,
                 ratio=ratio,
                 series=scale / impedance,
-                shunts=(scale * near / ratio**2, scale * far),
-                shift_degree=float(entry[at.SHIFT]),
+                shunts=(scale * start_shunt / ratio**2, scale * end_shunt),
+                shift_degree=float(entry[idx_brch.SHIFT]),
                 rating_mva=rating,
             )
         )
-    return links
+    return branches
 
 
 def _branch_labels(net: Any) -> dict[int, tuple[str, float]]:
     """Return the label and the rating in MVA of each row of the internal branch table."""
-    places = net._pd2ppc_lookups["branch"]
+    row_ranges = net._pd2ppc_lookups["branch"]
     labels: dict[int, tuple[str, float]] = {}
     for table in ("line", "trafo", "trafo3w", "impedance", "switch"):
-        if table not in places:
+        if table not in row_ranges:
             continue
         elements = list(all_elements(net, table))
         if table == "switch":
@@ -234,7 +240,7 @@ def _branch_labels(net: Any) -> dict[int, tuple[str, float]]:
                 for element, is_branch in zip(elements, has_impedance, strict=True)
                 if is_branch
             ]
-        first, last = (int(place) for place in places[table])
+        first, last = (int(bound) for bound in row_ranges[table])
         for row in range(first, last):
             winding, position = divmod(row - first, len(elements))
             index, cells = elements[position]
@@ -244,15 +250,15 @@ def _branch_labels(net: Any) -> dict[int, tuple[str, float]]:
 
 def _rating(net: Any, table: str, row: dict[str, Any], winding: int) -> float:
     """Return a branch's rating in MVA at nominal voltage, or infinity if none is given."""
-    share = value(row, "df", 1.0) * value(row, "max_loading_percent", 100.0) / 100.0
-    share *= value(row, "parallel", 1.0)
-    size = 0.0
+    derating = value(row, "df", 1.0) * value(row, "max_loading_percent", 100.0) / 100.0
+    derating *= value(row, "parallel", 1.0)
+    rating_mva = 0.0
     if table == "line":
         current = value(row, "max_i_ka", 0.0)
         kilovolt = float(net.bus.vn_kv.at[row["from_bus"]])
-        size = math.sqrt(3.0) * kilovolt * current if current < CURRENT_MAX_KA else 0.0
+        rating_mva = math.sqrt(3.0) * kilovolt * current if current < CURRENT_MAX_KA else 0.0
     elif table == "trafo":
-        size = value(row, "sn_mva", 0.0)
+        rating_mva = value(row, "sn_mva", 0.0)
     elif table == "trafo3w":
-        size = value(row, f"sn_{('hv', 'mv', 'lv')[winding]}_mva", 0.0)
-    return size * share if size * share > 0.0 else math.inf
+        rating_mva = value(row, f"sn_{('hv', 'mv', 'lv')[winding]}_mva", 0.0)
+    return rating_mva * derating if rating_mva * derating > 0.0 else math.inf

@@ -32,7 +32,7 @@ class CostTable:
 
     Attributes
     ----------
-    otherwise
+    default_cost
         The default cost of generators without one. If ``None``, they keep their output in the net.
     """
 
@@ -47,8 +47,8 @@ class CostTable:
 
     def of_import(self, ext_grids: tuple[int, ...]) -> float | None:
         """Return the price of energy from external grids, currency/MWh."""
-        known = (self.known.get(("ext_grid", index)) for index in ext_grids)
-        return next((cost.linear for cost in known if cost is not None and cost.linear), None)
+        costs = (self.known.get(("ext_grid", index)) for index in ext_grids)
+        return next((cost.linear for cost in costs if cost is not None and cost.linear), None)
 
 
 def read_costs(net: Any, default_cost: float | None, notes: Notes) -> CostTable:
@@ -68,15 +68,15 @@ def read_costs(net: Any, default_cost: float | None, notes: Notes) -> CostTable:
                 if value(row, "cq1_eur_per_mvar", 0.0) or value(row, "cq2_eur_per_mvar2", 0.0):
                     unused.append(f"{name} for reactive power")
             else:
-                pieces = np.array(row["points"], dtype=np.float64).reshape(-1, 3)
-                costs.known[element] = MarginalCost(_mean_slope(pieces))
-                if len(set(pieces[:, 2])) > 1:
+                segments = np.array(row["points"], dtype=np.float64).reshape(-1, 3)
+                costs.known[element] = MarginalCost(_mean_slope(segments))
+                if len(set(segments[:, 2])) > 1:
                     piecewise.append(name)
     unused += [f"{OLD_PIECES} {index}" for index, _ in all_elements(net, f"_{OLD_PIECES}")]
     if unused:
-        notes.remark("costs", f"{format_names(unused)}: not taken over")
+        notes.remark("costs", f"{format_names(unused)}: not imported")
     if piecewise:
-        problem = f"{format_names(piecewise)}: one mean price instead of several pieces"
+        problem = f"{format_names(piecewise)}: the segments are replaced by their mean price"
         notes.remark("table pwl_cost", problem, "set cost_linear and cost_quadratic")
     return costs
 

@@ -35,11 +35,11 @@ def kind_of(row: dict[str, Any]) -> str:
     for column in ("type", "name"):
         text = row.get(column)
         words = re.split(r"[^a-zäöü]+", text.lower()) if isinstance(text, str) else []
-        for kind, starts in KIND_PREFIXES.items():
+        for kind, prefixes in KIND_PREFIXES.items():
             if any(
-                token == start or (len(start) > 3 and token.startswith(start))
+                token == prefix or (len(prefix) > 3 and token.startswith(prefix))
                 for token in words
-                for start in starts
+                for prefix in prefixes
             ):
                 return kind
     return "pv"
@@ -50,7 +50,7 @@ SIMPLIFIED = {
     "asymmetric_sgen": "keeps its phase if it has only one, else is balanced",
     "motor": "becomes a constant load",
     "ward": "becomes a constant load and a shunt",
-    "xward": "its voltage source becomes a constant load as it runs in the net",
+    "xward": "its voltage source becomes a constant load at the net's operating point",
 }
 
 
@@ -156,7 +156,7 @@ class Elements:
             value(element.row, key, 0.0) for key in element.row if str(key).startswith("const_")
         )
         if any(shares):
-            problem = "depends on voltage, taken at the voltage that the net has as it stands"
+            problem = "depends on voltage, and is fixed at the net's operating point"
             self._warn(element.table, problem, element.index, element.row)
         return self._add_consumption(
             element, self._power(element, "p_mw"), self._power(element, "q_mvar")
@@ -195,14 +195,14 @@ class Elements:
             problem = "has no cost, so it follows its profile as a device of kind pv"
             self._warn(element.table, problem, element.index, element.row)
         build = Wind if kind == "wind" else Photovoltaic
-        size = max(value(element.row, "sn_mva", 0.0), element.stated_power("p_mw"), high)
+        rating = max(value(element.row, "sn_mva", 0.0), element.stated_power("p_mw"), high)
         linear, quadratic = (0.0, 0.0) if cost is None else (cost.linear, cost.quadratic)
         return [
             build(
                 name=name,
                 bus=element.bus,
                 available_mw=power,
-                p_max_mw=size,
+                p_max_mw=rating,
                 cost_linear=linear if (element.table, element.index) in costs.known else 0.0,
                 cost_quadratic=quadratic,
             )
@@ -258,11 +258,11 @@ class Elements:
     def _battery(self, element: "_Element", _costs: CostTable) -> list[Device]:
         """Build a battery that ends the horizon with the energy that it began with."""
         row = element.row
-        size = value(row, "sn_mva", 0.0) or abs(value(row, "p_mw", 0.0))
+        rating = value(row, "sn_mva", 0.0) or abs(value(row, "p_mw", 0.0))
         energy = max(value(row, "max_e_mwh", 0.0) - value(row, "min_e_mwh", 0.0), 0.0)
-        share = self.state_of_charge
-        if share is None:
-            share = min(max(value(row, "soc_percent", 0.0) / 100.0, 0.0), 1.0)
+        initial_fraction = self.state_of_charge
+        if initial_fraction is None:
+            initial_fraction = min(max(value(row, "soc_percent", 0.0) / 100.0, 0.0), 1.0)
         efficiency = value(row, "efficiency_percent", 100.0)
         efficiency = efficiency if efficiency <= 1.0 else efficiency / 100.0
         self.load_q_mvar[self.row_of[element.bus]] += self._power(element, "q_mvar")
@@ -270,11 +270,11 @@ class Elements:
             Battery(
                 name=f"battery{element.index}",
                 bus=element.bus,
-                charge_max_mw=max(value(row, "max_p_mw", 0.0), 0.0) or size,
-                discharge_max_mw=max(-value(row, "min_p_mw", 0.0), 0.0) or size,
+                charge_max_mw=max(value(row, "max_p_mw", 0.0), 0.0) or rating,
+                discharge_max_mw=max(-value(row, "min_p_mw", 0.0), 0.0) or rating,
                 energy_max_mwh=energy,
-                energy_initial_mwh=share * energy,
-                energy_final_min_mwh=share * energy,
+                energy_initial_mwh=initial_fraction * energy,
+                energy_final_min_mwh=initial_fraction * energy,
                 charge_efficiency=efficiency if 0.0 < efficiency <= 1.0 else 1.0,
                 discharge_efficiency=efficiency if 0.0 < efficiency <= 1.0 else 1.0,
             )

@@ -85,7 +85,7 @@ class _Source(NamedTuple):
 
 @dataclass
 class _Part:
-    """The branches that one substation supplies, and the residual power ``held`` by node."""
+    """The branches that one substation supplies, and the residual power by node, in MVA."""
 
     root: int
     voltage_pu: float
@@ -105,26 +105,28 @@ def import_networks(net: Any, notes: Notes) -> list[ImportedNetwork]:
     circuit = None if notes.findings else solve_circuit(net, notes)
     if circuit is None:
         return []
-    links, shunts = _without_dead_ends(_merge_parallel(circuit.links, notes), circuit)
+    pi_branches, shunts = _without_dead_ends(_merge_parallel(circuit.links, notes), circuit)
     roots: dict[int, _Source] = {}
     for source in sources:
         roots.setdefault(circuit.node_of[source.bus], source)
-    links = [_clip_negative_impedance(link, circuit, notes) for link in links]
-    parts = [_orient_branches(root, roots, links, circuit, notes) for root in roots]
+    pi_branches = [_clip_negative_impedance(pi_branch, circuit, notes) for pi_branch in pi_branches]
+    islands = [_orient_branches(root, roots, pi_branches, circuit, notes) for root in roots]
     residual_power = _residual_power(net, circuit)
-    for part in parts:
-        for link in part.links:
-            if link.end in residual_power:
-                part.held[link.end] = part.held.get(link.end, 0j) + residual_power[link.end]
+    for island in islands:
+        for pi_branch in island.links:
+            if pi_branch.end in residual_power:
+                island.held[pi_branch.end] = (
+                    island.held.get(pi_branch.end, 0j) + residual_power[pi_branch.end]
+                )
     if notes.findings:
         return []
-    reached = set(roots) | {link.end for part in parts for link in part.links}
-    lost = [
+    reached = set(roots) | {pi_branch.end for island in islands for pi_branch in island.links}
+    unsupplied = [
         bus for bus in net.bus.index.tolist() if circuit.node_of.get(int(bus), -1) not in reached
     ]
-    if lost:
-        notes.remark("table bus", f"bus {format_names(lost)}: not energised, left out")
-    return [_network(net, circuit, part, shunts) for part in parts]
+    if unsupplied:
+        notes.remark("table bus", f"bus {format_names(unsupplied)}: not energised, left out")
+    return [_network(net, circuit, island, shunts) for island in islands]
 
 
 def _check_tables(net: Any, notes: Notes) -> None:
@@ -146,7 +148,9 @@ def _check_tables(net: Any, notes: Notes) -> None:
     for index, row in active_elements(net, "switch"):
         table = {"l": "line", "t": "trafo", "t3": "trafo3w"}.get(str(row.get("et")), "bus")
         if row.get("bus") not in known or row.get("element") not in net[table].index:
-            notes.fault(label("switch", index, row), "joins buses that are not there")
+            notes.fault(
+                label("switch", index, row), "refers to a bus or element that does not exist"
+            )
     _check_branches(net, notes)
 
 
@@ -164,10 +168,10 @@ def _check_branches(net: Any, notes: Notes) -> None:
 
 
 def _check_transformer(net: Any, name: str, row: dict[str, Any], notes: Notes) -> None:
-    size, parallel = value(row, "sn_mva", math.nan), value(row, "parallel", 1.0)
-    total, real = value(row, "vk_percent", math.nan), value(row, "vkr_percent", math.nan)
+    rating, parallel = value(row, "sn_mva", math.nan), value(row, "parallel", 1.0)
+    vk, vkr = value(row, "vk_percent", math.nan), value(row, "vkr_percent", math.nan)
     high, low = value(row, "vn_hv_kv", math.nan), value(row, "vn_lv_kv", math.nan)
-    if not (size > 0.0 and parallel >= 1.0 and total >= real >= 0.0 and min(high, low) > 0.0):
+    if not (rating > 0.0 and parallel >= 1.0 and vk >= vkr >= 0.0 and min(high, low) > 0.0):
         notes.fault(name, "sn_mva, vk_percent, vkr_percent, vn_hv_kv or vn_lv_kv is not usable")
     elif row["hv_bus"] in net.bus.index:
         nominal = float(net.bus.vn_kv.at[row["hv_bus"]])
@@ -177,14 +181,14 @@ def _check_transformer(net: Any, name: str, row: dict[str, Any], notes: Notes) -
 
 def _sources(net: Any, notes: Notes) -> list[_Source]:
     """List the voltage sources: external grids and generators that are marked as slack."""
-    feeding = [(label("ext_grid", i, row), row) for i, row in active_elements(net, "ext_grid")]
-    feeding += [
+    candidates = [(label("ext_grid", i, row), row) for i, row in active_elements(net, "ext_grid")]
+    candidates += [
         (label("gen", i, row), row) for i, row in active_elements(net, "gen") if is_slack(row)
     ]
     active_buses = {index for index, _ in active_elements(net, "bus")}
     sources = [
         _Source(name, int(row["bus"]), value(row, "vm_pu", 1.0))
-        for name, row in feeding
+        for name, row in candidates
         if row["bus"] in active_buses
     ]
     if not sources:
@@ -201,13 +205,13 @@ def is_slack(row: dict[str, Any]) -> bool:
 def _merge_parallel(links: list[PiBranch], notes: Notes) -> list[PiBranch]:
     """Merge parallel branches, and drop those whose ends are the same node."""
     groups: dict[tuple[int, int], list[PiBranch]] = {}
-    for link in links:
-        if link.start == link.end:
-            notes.remark(link.names[0], "both ends are on one busbar, left out")
-        elif (link.end, link.start) in groups:
-            groups[link.end, link.start].append(link.turned())
+    for pi_branch in links:
+        if pi_branch.start == pi_branch.end:
+            notes.remark(pi_branch.names[0], "both ends are on one busbar, left out")
+        elif (pi_branch.end, pi_branch.start) in groups:
+            groups[pi_branch.end, pi_branch.start].append(pi_branch.turned())
         else:
-            groups.setdefault((link.start, link.end), []).append(link)
+            groups.setdefault((pi_branch.start, pi_branch.end), []).append(pi_branch)
     return [
         group[0] if len(group) == 1 else _combine_branches(group, notes)
         for group in groups.values()
@@ -220,23 +224,26 @@ def _combine_branches(group: list[PiBranch], notes: Notes) -> PiBranch:
     Transformers on different taps cause a circulating current. It is added to the shunts and
     subtracted from the ratings.
     """
-    names = tuple(name for link in group for name in link.names)
-    if len({round(link.shift_degree, 6) % 360.0 for link in group}) > 1:
-        advice = "transformers side by side need the same vector group"
+    names = tuple(name for pi_branch in group for name in pi_branch.names)
+    if len({round(pi_branch.shift_degree, 6) % 360.0 for pi_branch in group}) > 1:
+        advice = "parallel transformers need the same vector group"
         notes.fault(
             names[0], f"{format_names(names)} are parallel, their phase shifts differ", advice
         )
-    total_admittance = sum(link.series for link in group)
-    transfer_admittance = sum(link.series / link.ratio for link in group)
-    is_even = len({link.ratio for link in group}) == 1
-    ratio = group[0].ratio if is_even else abs(total_admittance) / abs(transfer_admittance)
-    series = total_admittance if is_even else ratio * transfer_admittance
-    near = sum(link.series / link.ratio**2 for link in group) - series / ratio**2
+    total_admittance = sum(pi_branch.series for pi_branch in group)
+    transfer_admittance = sum(pi_branch.series / pi_branch.ratio for pi_branch in group)
+    has_equal_ratios = len({pi_branch.ratio for pi_branch in group}) == 1
+    ratio = group[0].ratio if has_equal_ratios else abs(total_admittance) / abs(transfer_admittance)
+    series = total_admittance if has_equal_ratios else ratio * transfer_admittance
+    start_shunt = (
+        sum(pi_branch.series / pi_branch.ratio**2 for pi_branch in group) - series / ratio**2
+    )
     rating = math.inf
-    for link in group:
-        circulating_mva = abs(link.series * (1.0 - ratio / link.ratio)) * BASE_MVA
+    for pi_branch in group:
+        circulating_mva = abs(pi_branch.series * (1.0 - ratio / pi_branch.ratio)) * BASE_MVA
         rating = min(
-            rating, (link.rating_mva - circulating_mva) * abs(total_admittance / link.series)
+            rating,
+            (pi_branch.rating_mva - circulating_mva) * abs(total_admittance / pi_branch.series),
         )
     if rating <= 0.0:
         problem = (
@@ -250,8 +257,10 @@ def _combine_branches(group: list[PiBranch], notes: Notes) -> PiBranch:
         series=series,
         rating_mva=rating,
         shunts=(
-            sum(link.shunts[0] for link in group) + (0.0 if is_even else near),
-            sum(link.shunts[1] for link in group) + (0.0 if is_even else total_admittance - series),
+            sum(pi_branch.shunts[0] for pi_branch in group)
+            + (0.0 if has_equal_ratios else start_shunt),
+            sum(pi_branch.shunts[1] for pi_branch in group)
+            + (0.0 if has_equal_ratios else total_admittance - series),
         ),
     )
 
@@ -260,17 +269,19 @@ def _without_dead_ends(
     links: list[PiBranch], circuit: Circuit
 ) -> tuple[list[PiBranch], dict[int, complex]]:
     """Replace each branch to a dead-end auxiliary node by a shunt at its supplied end."""
-    ends = Counter(end for link in links for end in (link.start, link.end))
-    shunts, left = dict(circuit.shunts), []
-    for link in links:
-        inward = link if link.end in circuit.inner else link.turned()
+    ends = Counter(end for pi_branch in links for end in (pi_branch.start, pi_branch.end))
+    shunts, remaining = dict(circuit.shunts), []
+    for pi_branch in links:
+        inward = pi_branch if pi_branch.end in circuit.inner else pi_branch.turned()
         if inward.end not in circuit.inner or ends[inward.end] > 1:
-            left.append(link)
+            remaining.append(pi_branch)
             continue
-        behind = 1.0 / (1.0 / inward.series + 1.0 / inward.shunts[1]) if inward.shunts[1] else 0.0
-        seen = inward.shunts[0] + behind / inward.ratio**2
-        shunts[inward.start] = shunts.get(inward.start, 0.0) + seen
-    return left, shunts
+        end_admittance = (
+            1.0 / (1.0 / inward.series + 1.0 / inward.shunts[1]) if inward.shunts[1] else 0.0
+        )
+        input_admittance = inward.shunts[0] + end_admittance / inward.ratio**2
+        shunts[inward.start] = shunts.get(inward.start, 0.0) + input_admittance
+    return remaining, shunts
 
 
 def _clip_negative_impedance(link: PiBranch, circuit: Circuit, notes: Notes) -> PiBranch:
@@ -283,7 +294,7 @@ def _clip_negative_impedance(link: PiBranch, circuit: Circuit, notes: Notes) -> 
         return link
     clipped = complex(max(impedance.real, 0.0), max(impedance.imag, SHUNT_TOLERANCE))
     start, end = circuit.voltage[link.start], circuit.voltage[link.end]
-    problem = "a winding has a negative equivalent impedance, taken as none at the present load"
+    problem = "a winding has a negative equivalent impedance, set to zero at the present load"
     notes.remark(link.names[0], problem)
     current = link.through(start, end)
     ratio = abs(start) / abs(end + clipped * current) if circuit.is_solved else link.ratio
@@ -295,51 +306,50 @@ def _orient_branches(
 ) -> _Part:
     """Orient the branches away from a substation, and report each one that closes a loop."""
     adjacent: dict[int, list[tuple[int, PiBranch]]] = {}
-    for number, link in enumerate(links):
-        adjacent.setdefault(link.start, []).append((number, link))
-        adjacent.setdefault(link.end, []).append((number, link.turned()))
-    part = _Part(root, sources[root].voltage_pu)
+    for number, pi_branch in enumerate(links):
+        adjacent.setdefault(pi_branch.start, []).append((number, pi_branch))
+        adjacent.setdefault(pi_branch.end, []).append((number, pi_branch.turned()))
+    island = _Part(root, sources[root].voltage_pu)
     parent: dict[int, int] = {root: root}
     used: set[int] = set()
     for node in (queue := [root]):
-        for number, link in adjacent.get(node, []):
+        for number, pi_branch in adjacent.get(node, []):
             if number in used:
                 continue
             used.add(number)
-            if link.end in parent:
-                _handle_loop(link, _loop(parent, node, link.end), part, circuit, notes)
+            if pi_branch.end in parent:
+                _handle_loop(pi_branch, _loop(parent, node, pi_branch.end), island, circuit, notes)
                 continue
-            parent[link.end] = node
-            queue.append(link.end)
-            part.links.append(link)
-            if link.end in sources and root < link.end:
-                route = _format_path(_path_to_root(parent, link.end)[::-1], circuit)
+            parent[pi_branch.end] = node
+            queue.append(pi_branch.end)
+            island.links.append(pi_branch)
+            if pi_branch.end in sources and root < pi_branch.end:
+                route = _format_path(_path_to_root(parent, pi_branch.end)[::-1], circuit)
                 notes.fault(
                     "table ext_grid",
-                    f"{sources[root].name} and {sources[link.end].name} feed the same part of the "
-                    f"net: {route}",
+                    f"{sources[root].name} and {sources[pi_branch.end].name} feed the same "
+                    f"part of the net: {route}",
                     "open a switch between them, or take one of them out of service",
                 )
-    return part
+    return island
 
 
 def _handle_loop(
     link: PiBranch, loop: list[int], part: _Part, circuit: Circuit, notes: Notes
 ) -> None:
     """Report a branch that closes a loop. At transmission level, fix its flow instead."""
-    shape = f"closes the loop {_format_path(loop, circuit)}"
+    description = f"closes the loop {_format_path(loop, circuit)}"
     if circuit.is_solved and min(circuit.nominal_kv[node] for node in loop) >= TRANSMISSION_KV:
         power = link.power(circuit.voltage[link.start], circuit.voltage[link.end])
         for node, end_power in zip((link.start, link.end), power, strict=True):
             part.held[node] = part.held.get(node, 0j) + end_power
-        problem = (
-            f"{shape}: planned with the {abs(power[0].real):.3g} MW that it carries in the net"
-        )
+        flow_mw = abs(power[0].real)
+        problem = f"{description}: planned with the {flow_mw:.3g} MW that it carries in the net"
         notes.remark(link.names[0], problem, "open a switch of the loop if it is run open")
     else:
         notes.fault(
             link.names[0],
-            f"{shape}: the net is meshed, a radial one is needed",
+            f"{description}: the net is meshed, a radial one is needed",
             "open a switch of the loop or take one of its lines out of service",
         )
 
@@ -353,10 +363,10 @@ def _residual_power(net: Any, circuit: Circuit) -> dict[int, complex]:
     if not circuit.is_solved:
         return {}
     residual = dict.fromkeys(circuit.nominal_kv, 0j)
-    for link in circuit.links:
-        power = link.power(circuit.voltage[link.start], circuit.voltage[link.end])
-        residual[link.start] -= power[0]
-        residual[link.end] -= power[1]
+    for pi_branch in circuit.links:
+        power = pi_branch.power(circuit.voltage[pi_branch.start], circuit.voltage[pi_branch.end])
+        residual[pi_branch.start] -= power[0]
+        residual[pi_branch.end] -= power[1]
     for table, sign in BUS_ELEMENT_SIGNS.items():
         results = net[f"res_{table}"]
         for index, row in active_elements(net, table):
@@ -373,7 +383,7 @@ def _format_path(nodes: list[int], circuit: Circuit) -> str:
 
 
 def _node_name(node: int, circuit: Circuit) -> str:
-    buses = [bus for bus, at in circuit.node_of.items() if at == node]
+    buses = [bus for bus, bus_node in circuit.node_of.items() if bus_node == node]
     return f"bus {min(buses)}" if buses else circuit.inner[node]
 
 
@@ -398,18 +408,20 @@ def _network(
     net: Any, circuit: Circuit, part: _Part, shunts: dict[int, complex]
 ) -> ImportedNetwork:
     """Build the network of one substation."""
-    reached = [part.root, *(link.end for link in part.links)]
+    reached = [part.root, *(pi_branch.end for pi_branch in part.links)]
     members: dict[int, list[int]] = {node: [] for node in reached}
     for bus, node in sorted(circuit.node_of.items()):
         if node in members:
             members[node].append(bus)
     names = _names(net, circuit, members)
-    total, branches = dict(shunts), []
-    for link in part.links:
-        branch, rest = _branch(link, names)
+    total_shunts, branches = dict(shunts), []
+    for pi_branch in part.links:
+        branch, remaining_shunts = _branch(pi_branch, names)
         branches.append(branch)
-        for node, admittance in zip((link.start, link.end), rest, strict=True):
-            total[node] = total.get(node, 0.0) + admittance
+        for node, admittance in zip(
+            (pi_branch.start, pi_branch.end), remaining_shunts, strict=True
+        ):
+            total_shunts[node] = total_shunts.get(node, 0.0) + admittance
     limits = {node: _limits(net, members[node]) for node in reached}
     common = [_most_common_limit([limits[node][side] for node in reached[1:]]) for side in (0, 1)]
     levels = Counter(circuit.nominal_kv[node] for node in reached)
@@ -422,7 +434,7 @@ def _network(
             None if node == part.root or limit == common_limit else limit
             for limit, common_limit in zip(limits[node], common, strict=True)
         )
-        kilovolt, shunt = circuit.nominal_kv[node], total.get(node, 0j)
+        kilovolt, shunt = circuit.nominal_kv[node], total_shunts.get(node, 0j)
         return Bus(
             name=names[node],
             kind="slack" if node == part.root else "customer" if node in loaded else "junction",
@@ -483,8 +495,8 @@ def _names(net: Any, circuit: Circuit, members: dict[int, list[int]]) -> dict[in
     is_usable = all(texts.values()) and len(set(texts.values())) == len(texts)
     if not is_usable or {"interval", "key"} & set(texts.values()):
         texts = {node: str(bus) for node, bus in first_bus.items()}
-    inner = {node: circuit.inner[node] for node in members if node not in first_bus}
-    return {node: BusId(text) for node, text in (texts | inner).items()}
+    auxiliary = {node: circuit.inner[node] for node in members if node not in first_bus}
+    return {node: BusId(text) for node, text in (texts | auxiliary).items()}
 
 
 def _branch(link: PiBranch, names: dict[int, BusId]) -> tuple[Branch, tuple[complex, complex]]:
@@ -494,16 +506,16 @@ def _branch(link: PiBranch, names: dict[int, BusId]) -> tuple[Branch, tuple[comp
     has an off-nominal ratio.
     """
     impedance = 1.0 / link.series
-    least = min(shunt.imag for shunt in link.shunts)
-    charging = least if least > 0.0 and link.ratio == 1.0 else 0.0
-    rest = [shunt - 1j * charging for shunt in link.shunts]
-    size = SHUNT_TOLERANCE * abs(link.series)
+    common_susceptance = min(shunt.imag for shunt in link.shunts)
+    charging = common_susceptance if common_susceptance > 0.0 and link.ratio == 1.0 else 0.0
+    remaining_shunts = [shunt - 1j * charging for shunt in link.shunts]
+    tolerance = SHUNT_TOLERANCE * abs(link.series)
     cleaned = [
         complex(
-            shunt.real if abs(shunt.real) > size else 0.0,
-            shunt.imag if abs(shunt.imag) > size else 0.0,
+            shunt.real if abs(shunt.real) > tolerance else 0.0,
+            shunt.imag if abs(shunt.imag) > tolerance else 0.0,
         )
-        for shunt in rest
+        for shunt in remaining_shunts
     ]
     branch = Branch(
         parent=names[link.start],

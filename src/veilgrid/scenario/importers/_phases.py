@@ -24,24 +24,26 @@ def with_phases(
             if int(row["bus"]) in bus_of:
                 phases = _phases_of(row) if table == "asymmetric_load" else {*PHASES}
                 load_phases.setdefault(bus_of[int(row["bus"])], set()).update(phases)
-    single = {bus: min(phases) for bus, phases in load_phases.items() if len(phases) == 1}
+    phase_by_bus = {bus: min(phases) for bus, phases in load_phases.items() if len(phases) == 1}
     generators = {
         f"_asymmetric{index}": min(_phases_of(row))
         for index, row in active_elements(net, "asymmetric_sgen")
         if len(_phases_of(row)) == 1
     }
-    if not (single or generators):
+    if not (phase_by_bus or generators):
         return scenario
     devices: list[Any] = list(scenario.devices)
     for position, device in enumerate(devices):
-        is_three_phase = device.bus in single and not device.name.startswith("feed_asymmetric")
+        is_three_phase = device.bus in phase_by_bus and not device.name.startswith(
+            "feed_asymmetric"
+        )
         stated = generators.get(device.name[device.name.find("_") :])
         devices[position] = replace(device, phase=stated or (ALL_PHASES if is_three_phase else ""))
     return replace(
         scenario,
         network=_with_zero_sequence(scenario.network, net, bus_of, notes),
         devices=tuple(devices),
-        contracts=tuple(Contract(bus=bus, phase=phase) for bus, phase in single.items()),
+        contracts=tuple(Contract(bus=bus, phase=phase) for bus, phase in phase_by_bus.items()),
     )
 
 
@@ -76,10 +78,12 @@ def _with_zero_sequence(
     if others:
         notes.remark("table trafo", f"vector group {format_names(others)} is modelled as Dyn")
     counts = Counter(ends for ends, _ in ratios)
-    known = {ends: ratio for ends, ratio in ratios if counts[ends] == 1 and abs(ratio) > 0.0}
+    ratio_by_ends = {
+        ends: ratio for ends, ratio in ratios if counts[ends] == 1 and abs(ratio) > 0.0
+    }
 
     def add_zero_sequence(branch: Branch) -> Branch:
-        ratio = known.get(frozenset((branch.parent, branch.child)))
+        ratio = ratio_by_ends.get(frozenset((branch.parent, branch.child)))
         if ratio is None:
             return branch
         zero = ratio * complex(branch.resistance_pu, branch.reactance_pu)

@@ -112,7 +112,7 @@ def from_pandapower(net: Any, choices: ImportChoices) -> Scenario:
     ------
     ScenarioError
         If the net is meshed, has several external grids, has unsupported elements, or violates a
-        rule of the format. Simplifications are reported in the scenario's ``remarks`` instead.
+        rule of the format. Simplifications are only warnings, in the scenario's ``remarks``.
     """
     scenarios = all_from_pandapower(net, choices)
     if len(scenarios) > 1:
@@ -160,13 +160,13 @@ def _build_scenario(
 ) -> Scenario:
     """Build the scenario of one network and its elements."""
     notes, count = Notes(), choices.horizon.interval_count
-    elements = Elements(net, imported, choices.profiles, count, choices.state_of_charge, notes)
-    devices = elements.devices(costs)
+    converter = Elements(net, imported, choices.profiles, count, choices.state_of_charge, notes)
+    devices = converter.devices(costs)
     buy, sell = choices.buy, choices.sell
     if buy is None or sell is None:
         price = costs.of_import(imported.ext_grids)
         flat = (FLAT_BUY, FLAT_SELL) if price is None else (price, price)
-        origin = "are assumed" if price is None else "stand in the net for its external grid"
+        origin = "are assumed" if price is None else "are taken from the net's external grid"
         tariff = f"buy {flat[0]:g}, sell {flat[1]:g} {choices.currency}/MWh"
         problem = f"flat prices {origin}: {tariff}"
         notes.remark("tariff.csv", problem, "write your own into the file")
@@ -178,8 +178,8 @@ def _build_scenario(
         currency=choices.currency,
         network=imported.network,
         devices=tuple(devices),
-        load_p_mw=elements.load_p_mw,
-        load_q_mvar=elements.load_q_mvar,
+        load_p_mw=converter.load_p_mw,
+        load_q_mvar=converter.load_q_mvar,
         buy=np.full(count, buy),
         sell=np.full(count, sell),
     )

@@ -66,14 +66,14 @@ def read_profiles(
         ((name, data),) = files.items()
         tables = {ANY: File(name, data, "MW")}
     if not tables:
-        notes.fault("profiles", "no table is there", f"one of {', '.join(FILES)}")
+        notes.fault("profiles", "no table was found", f"one of {', '.join(FILES)}")
         raise ScenarioError(notes.findings)
     horizon = _horizon(net, tables, time_zone, notes)
     profiles: dict[tuple[str, str], dict[int, Floats]] = {}
     if horizon is not None:
-        reading = PartialScenario(tables, notes, horizon=horizon)
+        draft = PartialScenario(tables, notes, horizon=horizon)
         for file in tables:
-            _read_table(reading, file, _columns(net, file), profiles)
+            _read_table(draft, file, _columns(net, file), profiles)
     if notes.findings or horizon is None:
         raise ScenarioError(notes.findings)
     _keep_power_factor(net, profiles)
@@ -101,9 +101,7 @@ def _horizon(net: Any, tables: Mapping[str, File], time_zone: str, notes: Notes)
     table = PartialScenario(tables, Notes()).by_interval(file, list(_columns(net, file)), "MW")
     column = next((name for name in ROW_COLUMNS if table and name in table.header), "")
     if table is None or not column or len(table.rows) < 2:
-        notes.fault(
-            tables[file].name, "has no rows by interval", "a column interval or time says it"
-        )
+        notes.fault(tables[file].name, "is not a time series", "add a column interval or time")
         return None
     if not number(table.rows[1].cells[column])[1]:
         minutes = DAY_MINUTES / len(table.rows)
@@ -127,7 +125,7 @@ def _horizon_from_timestamps(
         texts = [f"{row.cells['date']} {row.cells['time']}" for row in table.rows[:2]]
     first, second = (times_of(text, date.max)[0] for text in texts)
     if first is None or second is None:
-        notes.fault(table.at(table.rows[0].line, column), "is no time", "e.g. 2026-06-15 00:00")
+        notes.fault(table.at(table.rows[0].line, column), "is not a time", "e.g. 2026-06-15 00:00")
         return None
     minutes = round((second - first).total_seconds() / 60.0)
     settings = {"start": texts[0], "interval_minutes": max(minutes, 1), "time_zone": time_zone}
@@ -148,7 +146,9 @@ def _read_table(
     for column in table.header:
         if column not in columns and column not in ROW_COLUMNS:
             location = f"{table.file} row {table.head}, column {column}"
-            reading.notes.fault(location, "is no element of the net", suggest_name(column, columns))
+            reading.notes.fault(
+                location, "is not an element of the net", suggest_name(column, columns)
+            )
     present = [name for name in columns if name in table.header]
     values = reading.values(table, present)
     if values is not None:

@@ -101,7 +101,7 @@ def from_simbench(
 ) -> Scenario:
     """Build the scenario of one day (``yyyy-mm-dd``) or several days of a grid.
 
-    ``choices`` gives prices and the like; its horizon and profiles are replaced by the day's.
+    ``options`` gives prices and other settings; its horizon and profiles are replaced by the day's.
 
     Raises
     ------
@@ -127,12 +127,12 @@ def from_simbench(
     }
     has_clock_change = count * MINUTES != day_count * 24 * 60
     begin = datetime.fromisoformat(day).replace(tzinfo=ZoneInfo(TIME_ZONE))
-    options = choices or ImportChoices(name=f"{grid.code}-{day}")
+    effective_options = choices or ImportChoices(name=f"{grid.code}-{day}")
     return from_pandapower(
         grid.net,
         replace(
-            options,
-            description=options.description or f"SimBench {grid.code}, {day}; ODbL 1.0",
+            effective_options,
+            description=effective_options.description or f"SimBench {grid.code}, {day}; ODbL 1.0",
             horizon=Horizon(
                 start=begin.isoformat(),
                 interval_minutes=MINUTES,
