@@ -1,4 +1,4 @@
-"""The backtest against independent recomputations, and its answers to bad input."""
+"""The backtest against independent recomputations, and its errors for invalid input."""
 
 import json
 from pathlib import Path
@@ -129,7 +129,7 @@ def test_every_kind_of_device_keeps_its_rules(mixed) -> None:
     power, energy = powers(result), powers(result, "energy_kwh")
     net = result.tables()["meters"].pivot(index="interval", columns="site", values="net_demand_kw")
     assert -0.9 * power["car"][18:31].sum() == pytest.approx(18, abs=1e-4)
-    assert power["car"][24:31].sum() < -1  # It goes on charging after midnight.
+    assert power["car"][24:31].sum() < -1  # It continues to charge after midnight.
     assert not power["car"].drop(range(18, 31)).any()
     assert -power["switched"].sum() == pytest.approx(9, abs=1e-4)
     assert not power["switched"].between(-1.399, -1e-5).any()
@@ -150,7 +150,7 @@ def test_every_kind_of_device_keeps_its_rules(mixed) -> None:
     assert (net["home-2"][power["battery-2"] < -1e-5] <= 1e-5).all()
     assert (net["home-1"][power["battery-1"] > 1e-5] >= -1e-5).all()
     assert net["home-1"].min() >= -1 - 1e-5
-    # Prices are negative. Only the homes with a peak charge or a grid rule have a reason to go on.
+    # Prices are negative. Only the homes with a peak charge or an import restriction keep using PV.
     assert not power.loc[[12, 13, 37], "pv-1"].any()
 
 

@@ -71,10 +71,10 @@ def test_late_sums_and_silent_sites_cause_no_oscillation(evening, steps, delay) 
     exchange, late = net.sum(axis=0), delay / steps
     settled = np.delete(exchange, np.arange(20, 20 + int(np.ceil(late))))
     assert np.abs(settled).max() < 0.05
-    # The step of 5 kW shows for as long as the sums are late, and never overshoots.
+    # The step of 5 kW is visible for as long as the sums are late, and never overshoots.
     assert exchange.sum() == pytest.approx(5 * late, abs=0.1)
     assert np.abs(np.diff(exchange)).sum() <= 2 * 5 + 0.2
-    # No battery goes back and forth against the others either.
+    # No battery oscillates against the others either.
     assert np.abs(np.diff(net)).sum(axis=1).max() <= 3 * 5
 
 
@@ -113,7 +113,7 @@ def test_secure_results_equal_the_cleartext_ones() -> None:
     random = np.random.default_rng(5)
     inputs = {bus: np.cumsum(random.uniform(0, 0.1, (2, 4, 5)), axis=1) for bus in (0, 2, 3)}
     weights, bounds = random.uniform(0, 1, (3, 4, 2)), np.tile([0.01, 0.3, 0.4, 0.5, 9.0], (3, 1))
-    clear, secure = ClearAggregator(), SecureAggregator((0, 1, 2, 3))  # Site 1 is silent.
+    clear, secure = ClearAggregator(), SecureAggregator((0, 1, 2, 3))  # Site 1 sends no input.
     np.testing.assert_allclose(secure.total(inputs), clear.total(inputs), atol=1e-6)
     deviations = secure.deviation(inputs, weights), clear.deviation(inputs, weights)
     np.testing.assert_allclose(*deviations, rtol=1e-3)
@@ -137,7 +137,7 @@ def test_a_site_beyond_its_bound_is_left_out_of_a_sum(lie: int) -> None:
     query = SumQuery(kind="total", shape=(2,), input_bounds=dict.fromkeys(inputs, 1000))
     result = run_program(program_of, query, inputs, 2)
     assert result == {"counted": ["a", "b", "c"], "rejected": ["liar"], "values": [985, -992]}
-    del inputs["c"]  # The liar must not make up the minimum group size.
+    del inputs["c"]  # The malicious site must not count towards the minimum group size.
     assert run_program(program_of, query, inputs, 2)["values"] is None
 
 

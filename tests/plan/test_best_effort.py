@@ -19,7 +19,7 @@ HOME = BusId("home")
 
 
 def street(load_mw: list[float], rating_mva: float, *devices: object) -> Scenario:
-    """One home behind a transformer, hour by hour."""
+    """Return one home behind a transformer, with hourly intervals."""
     count = len(load_mw)
     loads = np.array([[0.0] * count, load_mw])
     return Scenario(
@@ -65,7 +65,7 @@ def car(energy_mwh: float, start: int, end: int) -> ElectricVehicleCharger:
 
 @pytest.mark.parametrize("scheme", ["exchange", "central", "neighbour"])
 def test_a_car_that_leaves_too_early_gets_all_that_can_be_charged(scheme: str) -> None:
-    """Two hours at 7.4 kW and 95 % are 14.06 kWh; 26 were wanted."""
+    """Two hours at 7.4 kW and 95 % are 14.06 kWh; 26 kWh are required."""
     result = plan_best_effort(street([0.001] * 4, np.inf, car(0.026, 1, 3)), scheme)
     assert result.plan.is_as_wanted
     charged = 0.1 * 0.95 * result.plan.outcome.setpoints[1][:4]
@@ -77,14 +77,14 @@ def test_a_car_that_leaves_too_early_gets_all_that_can_be_charged(scheme: str) -
 
 
 def test_load_has_priority_over_cars_up_to_the_transformers_rating() -> None:
-    """10 kVA: 12 and 13 kW of load lack 5 kWh, and the car has 2 and 4 kW besides."""
+    """At 10 kVA, loads of 12 and 13 kW fall 5 kWh short, and 2 and 4 kW remain for the car."""
     scenario = street([0.012, 0.013, 0.008, 0.006], 0.010, car(0.019, 0, 4))
     assert plan_day(scenario).outcome.status is RunStatus.INFEASIBLE
     result = plan_best_effort(scenario)
     assert result.plan.is_as_wanted
     lacks = {lack.device: lack for lack in result.lacking}
     polygon = result.plan.day.demands(result.plan.outcome.setpoints)[0][1].max() * 0.1
-    assert 0.0098 <= polygon <= 0.010  # What a polygon leaves of a rating.
+    assert 0.0098 <= polygon <= 0.010  # The polygon approximates the rating.
     assert lacks[None].mwh == pytest.approx(0.025 - 2 * polygon, rel=0.01)
     assert lacks["car"].mwh == pytest.approx(0.019 - 0.95 * (2 * polygon - 0.014), rel=0.01)
     assert (lacks[None].first, lacks[None].last) == (0, 1)

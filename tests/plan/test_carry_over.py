@@ -10,7 +10,7 @@ from veilgrid.plan.carry_over import start_after_day, stored_at_end
 
 @pytest.fixture(scope="module")
 def scenario() -> veilgrid.Scenario:
-    """six-bus with a battery that ends as empty as it may: nothing has to be left."""
+    """Return six-bus with a battery that has no minimum final energy."""
     opened = veilgrid.open_scenario("six-bus")
     devices = tuple(
         replace(device, energy_final_min_mwh=0.0) if device.kind == "battery" else device
@@ -24,7 +24,7 @@ def battery(scenario: veilgrid.Scenario):
 
 
 def test_two_days_in_a_row_are_no_cheaper_than_both_planned_at_once(scenario) -> None:
-    """Energy that appears over night would be free: then the sum falls below the joint optimum."""
+    """Without carry-over, free energy would put the days' total cost below the joint optimum."""
     first = veilgrid.plan_day(scenario, "central")
     second = start_after_day(scenario, stored_at_end(first.tables()["devices"]), "monday")
     both = replace(

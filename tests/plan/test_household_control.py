@@ -1,4 +1,4 @@
-"""The real-time controller keeps the household rules when forecasts are wrong."""
+"""The real-time controller satisfies the household constraints when forecasts are wrong."""
 
 import os
 from dataclasses import replace

@@ -15,11 +15,11 @@ from veilgrid.secret import SeededRandomness
 
 DAY_COUNT = int(os.environ.get("VEILGRID_HOUSEHOLD_DAYS", "2"))
 TOLERANCE = 1e-3
-"""In EUR, for days that cost a few."""
+"""The cost tolerance in EUR, for days that cost a few EUR."""
 
 
 def planned_cost(household: Household, scheme: str) -> float:
-    """Plan a day, and check that the oracle allows the plan's powers and prices them alike."""
+    """Plan a day, and check that the oracle accepts the plan's powers at the same cost."""
     plan = plan_day(household.scenario(), scheme, randomness=SeededRandomness(1))
     assert plan.is_as_wanted
     devices = plan.tables()["devices"].groupby("device")["p_mw"]
@@ -34,7 +34,7 @@ def planned_cost(household: Household, scheme: str) -> float:
 @pytest.mark.parametrize("seed", range(DAY_COUNT))
 @pytest.mark.parametrize("rule", RULES)
 def test_a_rule_gives_the_optimum_of_the_oracle(rule: str, seed: int) -> None:
-    """Odd days have a neighbour to share with; two schemes take turns."""
+    """Odd days have a neighbour to share with; two schemes alternate."""
     household, scheme = random_household([rule], seed), ("exchange", "central")[seed // 2 % 2]
     optimum = Program(household).least_cost()
     assert planned_cost(household, scheme) == pytest.approx(optimum, abs=TOLERANCE)

@@ -20,7 +20,7 @@ HORIZON = Horizon(start="2026-06-01T00:00:00+02:00", interval_minutes=60, interv
 
 
 def village(*, tap: int, sun_mw: float):
-    """Two streets with panels behind a tapped transformer, one of them with a limit of its own."""
+    """Return two streets with PV behind a tapped transformer; one has its own voltage limit."""
     net = pp.create_empty_network(f_hz=50.0)
     grid, bar = pp.create_bus(net, 20.0, name="grid"), pp.create_bus(net, 0.4, name="bar")
     ends = [pp.create_bus(net, 0.4, name=f"end {k}") for k in range(2)]
@@ -37,7 +37,7 @@ def village(*, tap: int, sun_mw: float):
 
 
 def solved(net, day, setpoints) -> np.ndarray:
-    """Voltages (bus, interval) by pandapower where each bus draws what the plan says."""
+    """Return pandapower's voltages (bus, interval) for the planned net demands."""
     demand_p, demand_q = day.demands(setpoints)
     names, base = [str(bus.name) for bus in day.network.buses], day.network.base_mva
     planned = copy.deepcopy(net)
@@ -57,7 +57,7 @@ def solved(net, day, setpoints) -> np.ndarray:
 
 
 def imported(net):
-    """The net with sunshine that rises."""
+    """Return the net's scenario with increasing PV generation."""
     profiles = {("sgen", "p_mw"): {i: p * SUN for i, p in net.sgen.p_mw.items()}}
     return from_pandapower(net, ImportChoices(name="village", horizon=HORIZON, profiles=profiles))
 
@@ -73,7 +73,7 @@ def test_a_plan_that_passes_is_inside_every_limit_in_pandapower(scheme: str) -> 
     voltage = solved(net, plan.day, plan.outcome.setpoints)
     limit = net.bus.max_vm_pu.to_numpy()[:, np.newaxis]
     assert (voltage <= limit + 1e-5).all()
-    assert (voltage[2] >= 1.05 - 1e-3).any()  # The limit of one end binds, that of the other not.
+    assert (voltage[2] >= 1.05 - 1e-3).any()  # The limit binds at only one of the two ends.
     assert (voltage[3] >= 1.05 + 1e-3).any()
     assert plan.ac_check.vm_max_pu == pytest.approx(voltage.max(), abs=1e-6)
 

@@ -146,7 +146,7 @@ def street(seed: int, home_count: int, *kinds) -> Scenario:
 
 
 def checked(scenario: Scenario, scheme: str = "exchange") -> float:
-    """Plan a day and hold it against the oracle; return what it costs too much, of the optimum."""
+    """Plan a day, check it against the oracle, and return its relative excess cost."""
     plan = plan_day(scenario, scheme)
     cost, least = plan.day.cost(plan.outcome.setpoints), least_cost(scenario)
     certificate, rounding = plan.certificate, 1e-6 * abs(least) + 1e-7
@@ -189,7 +189,7 @@ def test_every_scheme_makes_the_integer_decisions_of_devices(scheme) -> None:
 
 @pytest.mark.parametrize("scheme", ["ledger", "masked", "exchange"])
 def test_every_scheme_keeps_to_contracts(scheme) -> None:
-    """One home sells dearer than it buys; what passes its meter goes one way all the same."""
+    """A home whose export price exceeds its import price still never does both at once."""
     flat = np.full(8, 300.0)
     contract = Contract(bus=BusId("home-0"), buy=flat, sell=flat + 60.0, peak_price=100.0)
     base = street(5, 2, _battery, _pv)
@@ -204,7 +204,7 @@ def test_every_scheme_keeps_to_contracts(scheme) -> None:
 
 @pytest.mark.parametrize("seed", [1, 3, 5])
 def test_a_home_that_decides_before_it_bids_can_carry_out_any_plan_within_its_bid(seed) -> None:
-    """What `sealed` coordinates: no solution within such bids breaks a choice at any price."""
+    """With decisions fixed locally, as under `sealed`, no price leads to a violated one."""
     day = street(seed, 2).day()
     bids = [fix_standalone_decisions(day, site) for site in day.sites]
     for own, bid in zip(day.sites, bids, strict=True):
@@ -220,8 +220,8 @@ def test_a_home_that_decides_before_it_bids_can_carry_out_any_plan_within_its_bi
         assert violation(own, x) <= 1e-7
 
 
-def test_messages_are_counted_of_every_run_whose_iterations_are() -> None:
-    """The small day is coordinated again within its choices; each answer is a message at least."""
+def test_the_message_count_includes_every_coordination_run() -> None:
+    """The small day is coordinated again with fixed decisions; the message count includes it."""
     plan = plan_day(open_scenario("six-bus"), "exchange")
     assert plan.outcome.message_count >= plan.outcome.iteration_count * len(plan.day.flexible)
 

@@ -12,7 +12,7 @@ from veilgrid.scenario.scenario import Scenario
 
 @pytest.mark.parametrize("interval", [0, 40, 72])
 def test_the_substations_import_equals_that_of_pandapower(interval: int) -> None:
-    """Another power flow on the same feeder: its external grid delivers plan and losses."""
+    """In an independent power flow, the external grid supplies the planned import plus losses."""
     import pandapower as pp
 
     scenario = open_scenario("simbench-rural-2016-01-18")

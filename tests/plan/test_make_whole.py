@@ -23,13 +23,13 @@ def test_nobody_loses_while_the_community_saves(gains: list[int], rent: int) -> 
     assume(sum(gains) + rent >= 0)
     moved = make_whole(gains, rent)
     assert all(gain - more >= 0 for gain, more in zip(gains, moved, strict=True))
-    assert rent + sum(moved) >= 0  # What stays with the substation is not less than nothing.
+    assert rent + sum(moved) >= 0  # The rent that the substation keeps is not negative.
 
 
 @given(gains=GAINS, rent=RENT)
 @settings(max_examples=300)
 def test_shares_are_the_exact_proportions_within_a_micro_unit(gains: list[int], rent: int) -> None:
-    """Worked out in fractions: rent first, then gains in proportion, then losses in proportion."""
+    """Exact fractions: the rent is used first, then gains and losses are shared pro rata."""
     won, lost = sum(g for g in gains if g > 0), -sum(g for g in gains if g < 0)
     required = Fraction(min(max(lost - rent, 0), won))
     covered = min(rent + required, Fraction(lost))
@@ -49,7 +49,7 @@ def test_the_order_of_sites_does_not_matter(
 
 
 def test_marginal_prices_alone_leave_two_sites_worse_off_on_the_bundled_day() -> None:
-    """What the rule is for: two of 59 sites pay the price of a limit that all others gain from."""
+    """At marginal prices, two of 59 sites lose because of a limit while all others gain."""
     scenario = open_scenario("simbench-rural-2016-01-18")
     day, limits = scenario.day(), Limits.of(scenario.network)
     best, others = central(day, limits), alone(day)

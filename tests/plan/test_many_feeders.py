@@ -1,4 +1,4 @@
-"""Networks of many feeders: where limits join several at a time, and what is too large."""
+"""Networks of many feeders: adding several binding limits at a time, and size limits."""
 
 import pytest
 
@@ -15,12 +15,12 @@ def test_equal_feeders_cost_as_many_times_as_one(
     scheme: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     single, four = (copies(open_scenario("six-bus"), count).day() for count in (1, 4))
-    least = single.cost(baselines.central(single, Limits.of(single.network)).setpoints)
+    optimum = single.cost(baselines.central(single, Limits.of(single.network)).setpoints)
     monkeypatch.setattr(network_step, "BUSES_PER_ROW", 4)
     monkeypatch.setattr(baselines, "SITES_PER_ROW", 2)
     limits = Limits.of(four.network)
     plan = SCHEMES[scheme](four, limits, None, None).setpoints
-    assert four.cost(plan) == pytest.approx(4 * least, rel=1e-4)
+    assert four.cost(plan) == pytest.approx(4 * optimum, rel=1e-4)
     assert limits.excess(four.flows(plan)).max() < 1e-5
 
 

@@ -28,7 +28,7 @@ def six_bus(**network) -> Scenario:
 
 
 def without_margin() -> Scenario:
-    """A day whose voltage limit binds: LinDistFlow, without losses, lands on it, AC below it."""
+    """Return a day whose voltage is at its limit in LinDistFlow and below it under AC."""
     return six_bus(voltage_min_pu=LOW, voltage_margin_pu=0.0)
 
 
@@ -40,7 +40,7 @@ def morning_without_margin() -> Scenario:
 
 
 def overloaded() -> Scenario:
-    """A day whose rating binds: losses and charging put AC above what LinDistFlow counts."""
+    """Return a day whose rating binds in LinDistFlow and is exceeded under AC."""
     scenario = open_scenario("six-bus")
     branches = tuple(
         replace(b, rating_mva=0.8) if b.child == "village" else b for b in scenario.network.branches
@@ -51,7 +51,7 @@ def overloaded() -> Scenario:
 
 @pytest.mark.parametrize("scheme", ["central", "exchange"])
 def test_a_plan_that_fails_the_ac_check_is_planned_again_with_a_wider_margin(scheme: str) -> None:
-    """Released as it was, it would drive the real voltage out of its band."""
+    """Without replanning, the first plan would violate the voltage limit under AC."""
     scenario = without_margin()
     plan = plan_day(scenario.day(), scheme)
     assert plan.replans
@@ -64,11 +64,11 @@ def test_a_plan_that_fails_the_ac_check_is_planned_again_with_a_wider_margin(sch
     assert margins[-1] > 0.0
     for replan in plan.replans:
         assert any("voltage_min_pu" in finding.problem for finding in replan.findings)
-    # What passes is what an AC power flow of the released set-points says, not what was noted.
+    # A fresh AC power flow of the released set-points confirms the recorded check.
     again = electrical_check(scenario.network, *scenario.day().demands(plan.outcome.setpoints))
     assert again.passed
     assert again.vm_min_pu >= LOW - 1e-9
-    # A wider margin costs something, and never helps.
+    # A wider margin never lowers the cost.
     assert plan.cost is not None
     first = SCHEMES["central"](scenario.day(), Limits.of(scenario.network), None, None)
     assert plan.cost >= scenario.day().cost(first.setpoints) - 1e-4 * abs(plan.cost)
@@ -84,7 +84,7 @@ def test_the_summary_says_that_and_why_it_was_planned_again() -> None:
 
 
 def test_the_margin_grows_only_as_far_as_needed() -> None:
-    """A margin far too wide would throw away what the network can carry."""
+    """An excessive margin would waste network capacity."""
     plan = plan_day(without_margin().day(), "central")
     assert plan.ac_check is not None
     assert plan.ac_check.vm_min_pu <= LOW + 5e-4
@@ -93,12 +93,12 @@ def test_the_margin_grows_only_as_far_as_needed() -> None:
 
 @pytest.mark.parametrize("scheme", ["central", "exchange"])
 def test_planning_again_costs_no_more_than_one_margin_for_all(scheme: str) -> None:
-    """A margin that one bus needs in one interval must not be taken from all others."""
+    """A margin that one bus needs in one interval must not apply to all others."""
     scenario = without_margin()
     day = scenario.day()
     plan = plan_day(day, scheme)
     assert plan.cost is not None
-    narrow, wide = 0.0, 0.01  # The smallest margin for all that AC accepts.
+    narrow, wide = 0.0, 0.01  # The smallest uniform margin that passes.
     while wide - narrow > 1e-6:
         middle = (narrow + wide) / 2.0
         uniform = central(day, Limits.of(scenario.network, middle))
@@ -129,7 +129,7 @@ def test_a_margin_of_the_network_is_used_from_the_start() -> None:
 
 @pytest.mark.parametrize("scheme", sorted(SCHEMES))
 def test_no_scheme_silently_releases_a_plan_that_fails_the_ac_check(scheme: str) -> None:
-    """Either AC passes or the plan is not as wanted and says what is broken."""
+    """Either the AC check passes, or the plan is unsuccessful and lists its violations."""
     # On the short day, the first plan of these two schemes passes, which would prove nothing.
     is_short = scheme not in ("ledger", "sealed")
     plan = plan_day((morning_without_margin() if is_short else without_margin()).day(), scheme)
@@ -143,13 +143,13 @@ def test_no_scheme_silently_releases_a_plan_that_fails_the_ac_check(scheme: str)
 
 
 def test_a_margin_so_wide_that_no_plan_is_left_is_reported_as_infeasible() -> None:
-    """AC refuses the first plan, and no wider margin has one: nothing may be released."""
+    """If the first plan fails under AC and tighter limits are infeasible, none is released."""
     scenario = six_bus(voltage_min_pu=None, voltage_max_pu=None)
     day = replace(scenario, devices=()).day()
     sagging = electrical_check(scenario.network, *day.demands(day.load_only))
     flows = day.flows(day.load_only)
     linear_low = float(np.sqrt(flows.voltage_squared.min()))
-    assert sagging.vm_min_pu < linear_low  # Losses: AC sags deeper than LinDistFlow says.
+    assert sagging.vm_min_pu < linear_low  # Losses make the AC voltage drop larger.
     limit = (sagging.vm_min_pu + linear_low) / 2.0
     tight = replace(
         scenario,
@@ -167,7 +167,7 @@ def test_a_margin_so_wide_that_no_plan_is_left_is_reported_as_infeasible() -> No
 
 
 def test_replanning_ends() -> None:
-    """A limit that AC can never keep must not be tried for ever."""
+    """Replanning stops if a limit can never be met under AC."""
     plan = plan_day(without_margin().day(), "central")
     assert len(plan.replans) <= REPLAN_COUNT_MAX
 
@@ -181,7 +181,7 @@ def test_a_second_day_started_from_the_first_needs_no_more_iterations() -> None:
 
 
 def test_a_changed_second_day_started_from_the_first_is_planned_as_well_as_from_scratch() -> None:
-    """A warm start is a start, not a prejudice."""
+    """A warm start does not change the optimum."""
     scenario = six_bus()
     first = plan_day(scenario.day(), "exchange")
     other = replace(scenario, load_p_mw=scenario.load_p_mw * 1.1, buy=scenario.buy * 1.2)
@@ -194,7 +194,7 @@ def test_a_changed_second_day_started_from_the_first_is_planned_as_well_as_from_
 
 @pytest.mark.parametrize("scheme", ["exchange", "neighbour"])
 def test_an_interrupted_run_returns_its_current_result(scheme: str) -> None:
-    """Ctrl-C after an hour must not throw the hour away - nor call it converged."""
+    """An interrupted run keeps its last iterate, but is not reported as converged."""
 
     def sink(entry: Progress) -> None:
         if entry.iteration == 3:
@@ -226,7 +226,7 @@ def test_each_scheme_is_checked_and_settled(scheme: str) -> None:
 
 
 def test_masks_come_from_the_randomness_that_is_given() -> None:
-    """A run with a seed can be repeated to the last bit; the system's cannot."""
+    """A seeded run is reproducible bit for bit, and one with system randomness is not."""
     day = six_bus_hours(17, 4).day()
     seeds = [1, 1, 2]
     plans = [plan_day(day, "masked", randomness=SeededRandomness(seed)).outcome for seed in seeds]
@@ -240,6 +240,6 @@ def test_a_misspelt_scheme_is_bad_input_and_a_scenario_is_planned_as_it_is() -> 
     scenario = open_scenario("six-bus")
     with pytest.raises(InputError, match="did you mean exchange"):
         plan_day(scenario, "exhange")
-    with pytest.raises(InputError, match="is not coordinated in this way"):
+    with pytest.raises(InputError, match="has no such variant"):
         plan_day(scenario, "central", coordination="neighbour")
     assert plan_day(scenario, "central").cost == plan_day(scenario.day(), "central").cost

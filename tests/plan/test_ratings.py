@@ -14,7 +14,7 @@ from veilgrid.plan.pipeline import plan_day
 @pytest.mark.parametrize("scheme", ["exchange", "ledger"])
 @pytest.mark.parametrize("reactive_mvar", [0.0, 0.0031])
 def test_a_car_uses_the_transformers_remaining_capacity(scheme: str, reactive_mvar: float) -> None:
-    """By hand: in cheap hours sqrt(10^2 - q^2) kW flow, and 1 kW of it is the load."""
+    """Analytically, in cheap hours sqrt(10^2 - q^2) kW flow, and 1 kW of it is the load."""
     room = np.sqrt(0.010**2 - reactive_mvar**2) - 0.001
     car = ElectricVehicleCharger(
         name="car",

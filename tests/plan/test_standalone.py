@@ -21,7 +21,7 @@ from veilgrid.scenario.scenario import Scenario
 
 
 def apart(day: Day, setpoints: list[Floats]) -> float:
-    """Sum of what all pay, each at its own meter."""
+    """Return the total cost if each site pays the tariff at its own meter."""
     pairs = zip(day.sites, setpoints, strict=True)
     return sum(site.cost(x) + day.exchange_cost(site.demand_p(x)) for site, x in pairs)
 
@@ -40,14 +40,14 @@ def test_limits_raise_the_standalone_cost_and_trading_lowers_it(scenario: Scenar
 
 
 def narrow_day(scenario: Scenario) -> Day:
-    """Narrow branches and prices: dearer together than in a network that carries everything."""
+    """Binding ratings make the joint plan more expensive than in an unlimited network."""
     branches = tuple(replace(b, rating_mva=0.35 * b.rating_mva) for b in scenario.network.branches)
     network = replace(scenario.network, branches=branches)
     return replace(scenario, network=network, sell=scenario.buy - 2.0).day()
 
 
 def test_sealed_payments_use_the_network_baseline_if_requested() -> None:
-    """Measured against the tariff, some would be paid what leaves others below this baseline."""
+    """Make-whole payments against the unconstrained baseline would leave others below this one."""
     day = narrow_day(six_bus_hours(8, 4))
     plan = plan_day(day, "sealed", is_alone_in_network=True)
     by_tariff = plan_day(day, "central").settlement.accounts

@@ -1,4 +1,8 @@
-"""The two baselines of a backtest: every site alone, and the optimum with perfect foresight."""
+"""The two baselines of a backtest: stand-alone operation, and the perfect-foresight optimum.
+
+In stand-alone operation each site (the load and devices of one bus) only maximises its
+self-consumption. A session is one stay of a car, or one daily time window of an appliance.
+"""
 
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, replace
@@ -25,7 +29,7 @@ WINDOW_DAYS: Final = 7
 """The baselines advance by this many days at a time, which bounds their memory."""
 
 OVERLAP_HOURS: Final = 48
-"""The optimisation with perfect foresight looks this many hours beyond each window."""
+"""The optimisation with perfect foresight looks this many hours beyond each chunk."""
 
 
 @dataclass(frozen=True)
@@ -60,50 +64,50 @@ class Period:
     ) -> Scenario:
         """Cut a horizon that continues a record. Final energies apply at the end of the period."""
         stop = min(horizon_end(self.sessions, end, look_ahead_hours), self.bounds[-1])
-        part = cut(self.sessions, start, stop, record.state_mwh, record.peak_mw)
+        chunk = cut(self.sessions, start, stop, record.state_mwh, record.peak_mw)
         if stop == self.bounds[-1]:
-            return part
-        devices: list[Any] = list(part.devices)
+            return chunk
+        devices: list[Any] = list(chunk.devices)
         for index, device in enumerate(devices):
             if getattr(device, "energy_final_min_mwh", 0.0) and not has_window(device):
                 devices[index] = replace(device, energy_final_min_mwh=0.0)
-        return replace(part, devices=tuple(devices))
+        return replace(chunk, devices=tuple(devices))
 
 
 def run_alone(period: Period, record: FlowRecord, advance: Callable[[int], None]) -> None:
     """Record the period with batteries that follow their own meter and no other control."""
     for start, end in period.windows(WINDOW_DAYS):
-        part = period.horizon(start, end, 0, record)
-        day = part.day()
-        models, terms = site_models(part, day, period.members), site_terms(part, day)
+        chunk = period.horizon(start, end, 0, record)
+        day = chunk.day()
+        models, terms = site_models(chunk, day, period.members), site_terms(chunk, day)
         setpoints = {bus: operate_alone(models[bus], terms[bus], end - start) for bus in models}
-        record.add(part, start, models, setpoints)
+        record.add(chunk, start, models, setpoints)
         advance(end - start)
 
 
 def run_perfect(period: Period, record: FlowRecord, advance: Callable[[int], None]) -> list[int]:
-    """Record the optimum for the real data; return the windows in which a limit had to be dropped.
+    """Record the optimum for the real data; return the starts of chunks that violate a limit.
 
     On/off decisions are relaxed, so with them the result is a lower bound on the cost. A week in
     which selling pays more than buying costs has no useful relaxation. It is planned day by day
     with the integer decisions of the central scheme, which are close to optimal.
     """
-    unlimited = []
+    infeasible_starts = []
     for start, end, overlap_hours in _perfect_windows(period):
-        part = relax_unreachable(period.horizon(start, end, overlap_hours, record))[0]
-        day, is_relaxed = part.day(), not _pays_to_sell(part)
+        chunk = relax_unreachable(period.horizon(start, end, overlap_hours, record))[0]
+        day, is_relaxed = chunk.day(), not _pays_to_sell(chunk)
         solution = _optimum(day, is_relaxed)
         if not solution:
-            unlimited.append(start)
+            infeasible_starts.append(start)
             solution = _optimum(without_network_limits(day), is_relaxed)
         if not solution:
-            day = replace(part, contracts=()).day()
+            day = replace(chunk, contracts=()).day()
             solution = _optimum(without_network_limits(day), is_relaxed) or day.uncontrolled
-        models = site_models(part, day, period.members)
+        models = site_models(chunk, day, period.members)
         setpoints = {bus: models[bus].by_group(solution[bus])[:, : end - start] for bus in models}
-        record.add(part, start, models, setpoints)
+        record.add(chunk, start, models, setpoints)
         advance(end - start)
-    return unlimited
+    return infeasible_starts
 
 
 def _pays_to_sell(part: Scenario) -> bool:
@@ -128,8 +132,8 @@ def _optimum(day: Day, is_relaxed: bool) -> list[Floats]:
     """Return the optimal set-points, or an empty list if the limits cannot be met."""
     limits = with_whole_ratings(Limits.of(day.network, margin_pu=0.0))
 
-    def run(part: Day, _start: object) -> Coordination:
-        return central(part, limits)
+    def run(chunk: Day, _start: object) -> Coordination:
+        return central(chunk, limits)
 
     try:
         if is_relaxed:

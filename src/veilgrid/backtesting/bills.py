@@ -10,7 +10,7 @@ from veilgrid.grid.network import Floats
 from veilgrid.scenario.scenario import Scenario
 
 GUARANTEED_SHARE: Final = 0.1
-"""This part of the community's saving is guaranteed to the members, by their metered energy."""
+"""The fraction of the community's saving that is guaranteed to members, by metered energy."""
 
 
 def member_costs(
@@ -41,7 +41,7 @@ def member_costs(
 def compensation(saving: Floats, energy: Floats) -> Floats:
     """Return the payment to each member, (member,); the payments add up to zero.
 
-    ``saving`` is each member's cost alone minus its cost in the community, and ``energy`` the
+    ``saving`` is each member's stand-alone cost minus its cost in the community, and ``energy`` the
     energy that passed its meter in either direction. A member is topped up to its part of
     :data:`GUARANTEED_SHARE`. The others pay for that in proportion to what they save beyond their
     own guarantee. If the community as a whole loses, all members share the loss by their energy.

@@ -11,7 +11,7 @@ from veilgrid.scenario.scenario import Scenario
 
 
 class FlowRecord:
-    """Collects set-points, a few days at a time.
+    """The powers, energies and costs of a period, recorded a few days at a time.
 
     Attributes
     ----------
@@ -41,22 +41,25 @@ class FlowRecord:
         models: Mapping[int, SiteModel],
         setpoints: Mapping[int, Floats],
     ) -> None:
-        """Record each site's set-points, (group, interval), for the first intervals of ``part``."""
+        """Record each site's set-points, (group, interval), for a chunk's first intervals."""
         base, hours = part.network.base_mva, part.horizon.hours
         devices = {device.name: device for device in part.devices}
         for bus, site_setpoints in setpoints.items():
             model, count = models[bus], site_setpoints.shape[1]
-            at = slice(start - self.start, start - self.start + count)
+            intervals = slice(start - self.start, start - self.start + count)
             active, reactive = model.net_demand(site_setpoints)
-            self.net_p_mw[bus, at], self.net_q_mvar[bus, at] = base * active, base * reactive
-            self.device_cost[bus, at] = model.device_cost(site_setpoints)
+            self.net_p_mw[bus, intervals], self.net_q_mvar[bus, intervals] = (
+                base * active,
+                base * reactive,
+            )
+            self.device_cost[bus, intervals] = model.device_cost(site_setpoints)
             name = str(part.network.buses[bus].name)
             self.peak_mw[name] = max(self.peak_mw.get(name, 0.0), base * float(active.max()))
             for group, span in enumerate(model.spans):
                 row, values = self.devices[device_name(span.device)], base * site_setpoints[group]
                 demand_mw = model.demand_p[group, :count] * values
-                self.p_mw[row, at] -= demand_mw
-                self.q_mvar[row, at] -= model.demand_q[group, :count] * values
+                self.p_mw[row, intervals] -= demand_mw
+                self.q_mvar[row, intervals] -= model.demand_q[group, :count] * values
                 device = devices[span.device]
                 if span.group == "energy":
                     first, last = (
@@ -64,7 +67,7 @@ class FlowRecord:
                         getattr(device, "window_end", 0),
                     )
                     present = slice(first or 0, last or count)
-                    self.energy_mwh[row, at][present] = values[present]
+                    self.energy_mwh[row, intervals][present] = values[present]
                     self.state_mwh[span.device] = float(values[-1])
                 elif hasattr(device, "energy_required_mwh"):
                     delivered = getattr(device, "charge_efficiency", 1.0) * hours * demand_mw.sum()

@@ -1,4 +1,8 @@
-"""Run the real-time controllers of all sites through the intervals of a day."""
+"""Run the real-time controllers of all sites through the intervals of a day.
+
+In each control step the sites submit demand curves, an aggregator sums them, and each site
+dispatches its devices at the clearing point (:mod:`veilgrid.control.realtime`).
+"""
 
 from collections import deque
 from collections.abc import Collection, Mapping
@@ -43,17 +47,17 @@ def operate(
     Parameters
     ----------
     policies, measured
-        By bus index.
+        Each site's control policy and its model with the measured data, by bus index.
     count
         Number of intervals.
     aggregator
-        Computes the live sums. With None, each site optimises for its own meter.
+        The aggregator of the real-time sums. With None, each site optimises for its own meter.
     steps
         Control steps in each interval.
     delay
         Number of control steps by which the sums are late.
     silent
-        Sites that neither send offers nor receive sums.
+        The sites that neither send demand curves nor receive sums.
     """
     states = {bus: SiteState(model.initial_energy) for bus, model in measured.items()}
     means = {bus: np.zeros((len(model.spans), count)) for bus, model in measured.items()}
@@ -61,23 +65,27 @@ def operate(
     unserved = 0.0
     for t, step in np.ndindex(count, steps):
         remaining = 1.0 - step / steps
-        offers = {
+        curves = {
             bus: make_offer(policies[bus], model, t, states[bus], remaining)
             for bus, model in measured.items()
             if bus not in silent
         }
-        demands = {bus: offer.demands for bus, offer in offers.items()}
-        in_transit.append((aggregator.total(demands) if aggregator else None, offers))
-        community, summed = in_transit.popleft()
+        demands = {bus: curve.demands for bus, curve in curves.items()}
+        in_transit.append((aggregator.total(demands) if aggregator else None, curves))
+        community_sums, summed_curves = in_transit.popleft()
         for bus, model in measured.items():
             policy, state = policies[bus], states[bus]
-            sums = community if aggregator or bus not in summed else summed[bus].demands
-            if sums is None or bus not in summed:
+            sums = (
+                community_sums
+                if aggregator or bus not in summed_curves
+                else summed_curves[bus].demands
+            )
+            if sums is None or bus not in summed_curves:
                 setpoints = self_consume(model, t, state, policy.terms, policy, remaining)
             else:
                 setpoints = follow(
-                    *(policy, model, t, state, offers[bus], clearing_position(sums)),
-                    summed=summed[bus],
+                    *(policy, model, t, state, curves[bus], clearing_position(sums)),
+                    summed=summed_curves[bus],
                     remaining=remaining,
                 )
             states[bus], missing = advance(model, t, state, setpoints, 1.0 / steps)

@@ -1,4 +1,9 @@
-"""The day-ahead step for all sites: plan, exchange sums, and derive each site's policy."""
+"""The day-ahead step for all sites: plan, exchange sums, and derive each site's policy.
+
+A scheme is the method by which the sites are coordinated (:mod:`veilgrid.plan.schemes`). The risk
+is the accepted fraction of intervals with a violated network limit; it sets the safety margins and
+the operating envelopes.
+"""
 
 from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
@@ -78,7 +83,7 @@ def prepare_day(
     margins = None
     if risk is not None and not limits.are_absent:
         margins = _margins(outlook, models, limits, aggregator, factor)
-    setpoints, problems = _plan(scenario, day, scheme, margins)
+    setpoints, fallbacks = _plan(scenario, day, scheme, margins)
     plans = {bus: models[bus].by_group(setpoints[bus]) for bus in members}
     errors, hours = outlook.net_errors, day.horizon.hours
     envelopes: dict[int, Envelope] = {}
@@ -87,7 +92,7 @@ def prepare_day(
         positions = path_positions(narrow(limits, margins[1]), paths, aggregator)
         if positions is not None:
             envelopes = {bus: site_envelope(paths[bus], positions) for bus in members}
-            problems += ["no envelope was safe in some intervals"] * bool(np.min(positions) < 0.0)
+            fallbacks += ["no envelope was safe in some intervals"] * bool(np.min(positions) < 0.0)
     site_limits = envelopes or _hold_binding_plan(day, limits, setpoints, members)
     contributions = {
         bus: day_ahead_contribution(models[bus], plans[bus], errors[bus], hours) for bus in members
@@ -99,7 +104,7 @@ def prepare_day(
             limited = terms.within(*site_limits[bus]) if bus in site_limits else terms
             total = contributions[bus] if sums is None else sums
             policies[bus] = make_policy(models[bus], plans[bus], errors[bus], total, limited, hours)
-    return DayAhead(policies=policies, envelopes=envelopes, problems=tuple(problems))
+    return DayAhead(policies=policies, envelopes=envelopes, problems=tuple(fallbacks))
 
 
 def _margins(
@@ -111,19 +116,23 @@ def _margins(
 ) -> tuple[Margins, Margins] | None:
     """Return the margins of the plan, and the reserve for errors that no site can control."""
     horizon = outlook.scenario.horizon
-    block, count = max(60 // horizon.interval_minutes, 1), horizon.interval_count
-    firm = outlook.load_errors.copy()
+    block_length, count = max(60 // horizon.interval_minutes, 1), horizon.interval_count
+    uncontrollable_active = outlook.load_errors.copy()
     for bus, model in models.items():
-        firm[bus] = uncontrollable_errors(model, firm[bus], outlook.generation_errors[bus])
+        uncontrollable_active[bus] = uncontrollable_errors(
+            model, uncontrollable_active[bus], outlook.generation_errors[bus]
+        )
     margins = []
-    for active in (outlook.net_errors, firm):
+    for active in (outlook.net_errors, uncontrollable_active):
         reactive = outlook.reactive_errors
-        inputs = {bus: error_contribution(active[bus], reactive[bus], block) for bus in models}
-        margins.append(combine_errors(limits, inputs, aggregator, factor, block, count))
-    whole, uncontrollable = margins
-    if whole is None or uncontrollable is None:
+        inputs = {
+            bus: error_contribution(active[bus], reactive[bus], block_length) for bus in models
+        }
+        margins.append(combine_errors(limits, inputs, aggregator, factor, block_length, count))
+    total, uncontrollable = margins
+    if total is None or uncontrollable is None:
         return None
-    return planning_margins(limits, whole, uncontrollable), uncontrollable
+    return planning_margins(limits, total, uncontrollable), uncontrollable
 
 
 def _plan(
@@ -139,7 +148,7 @@ def _plan(
         ]
     if not Limits.of(day.network).are_absent:
         attempts.append((without_network_limits(day), None, "no plan met the network limits"))
-    for attempt, margin, problem in attempts:
+    for attempt, margin, fallback in attempts:
         try:
             outcome = _coordinate(attempt, scheme, margin)
         except InputError as error:
@@ -150,9 +159,9 @@ def _plan(
             raise RunAborted(f"the plan from {day.horizon.start} was aborted")
         if outcome.setpoints and outcome.status is not RunStatus.INFEASIBLE:
             is_converged = outcome.status is RunStatus.CONVERGED
-            problems = [problem, "" if is_converged else "the plan did not converge"]
-            return outcome.setpoints, list(filter(None, problems))
-    return day.uncontrolled, ["the forecasts allowed no plan, so devices were controlled without"]
+            fallbacks = [fallback, "" if is_converged else "the plan did not converge"]
+            return outcome.setpoints, list(filter(None, fallbacks))
+    return day.uncontrolled, ["no plan was feasible, so devices were controlled without one"]
 
 
 def without_network_limits(day: Day) -> Day:
@@ -173,17 +182,19 @@ def _coordinate(day: Day, scheme: str, margins: Margins | None) -> Coordination:
     solve, limits = SCHEMES[scheme], Limits.of(day.network)
     if scheme == DEFAULT_SCHEME and limits.are_absent:
         # Without limits there is nothing to check, and the settlement of the plan is not used.
-        def run(part: Day, start: object) -> Coordination:
-            return solve(part, limits, start, None)
+        def run(restricted_day: Day, start: object) -> Coordination:
+            return solve(restricted_day, limits, start, None)
 
         return coordinated(run, day, limits, None, Choosing.AFTERWARDS, day.uncontrolled)
     if margins is None:
         return plan_day(day, scheme).outcome
 
-    def drive(part: Day, full_limits: Limits, *arguments: Any, **options: Any) -> Coordination:
-        return solve(part, narrow(full_limits, margins), *arguments, **options)
+    def solve_with_margins(
+        restricted_day: Day, full_limits: Limits, *arguments: Any, **options: Any
+    ) -> Coordination:
+        return solve(restricted_day, narrow(full_limits, margins), *arguments, **options)
 
-    return plan_day(day, scheme, drive=drive).outcome
+    return plan_day(day, scheme, drive=solve_with_margins).outcome
 
 
 def _hold_binding_plan(

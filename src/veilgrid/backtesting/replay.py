@@ -1,4 +1,8 @@
-"""Backtest a community: for each day forecast, plan, control, check the network and bill."""
+"""Backtest a community: for each day forecast, plan, control, check the network and bill.
+
+The result is compared with stand-alone operation (``alone``) and with the optimum under perfect
+foresight (``perfect``).
+"""
 
 from collections.abc import Callable
 from dataclasses import dataclass, field, replace
@@ -55,7 +59,7 @@ class _Options:
 
 @dataclass
 class _Run:
-    """The results of the day-by-day replay; ``problems`` lists the dates of each fallback."""
+    """The results of the day-by-day replay; ``fallback_dates`` lists the dates of each fallback."""
 
     flows: FlowRecord
     forecast_mw: Floats
@@ -77,7 +81,7 @@ def backtest(
     min_group_size: int = MIN_GROUP_SIZE,
     progress: Progress | None = None,
 ) -> Backtest:
-    """Replay recorded days as a community would have lived them, without knowing the future.
+    """Replay recorded days as a community would have operated, without knowing the future.
 
     Parameters
     ----------
@@ -88,10 +92,12 @@ def backtest(
         Both are included; earlier days are history. By default the period begins after two weeks of
         history (after half of a shorter table) and ends with the tables.
     scheme
-        The scheme of the plan. ``sealed`` also computes all sums on secret shares.
+        The coordination method of the day-ahead plan. Under ``sealed``, all community sums are also
+        computed on secret shares.
     risk : in (0, 0.5)
-        Accepted share of intervals that break a network limit. It enables margins and operating
-        envelopes; the period is then replayed a second time without them, to report their cost.
+        The accepted fraction of intervals that violate a network limit. It enables margins and
+        operating envelopes; the period is then replayed a second time without them, to report their
+        cost.
     community_price
         The price of shared energy, such as ``"0.18 EUR/kWh"``; by default
         the mean of ``buy`` and ``sell``.
@@ -107,7 +113,7 @@ def backtest(
     Raises
     ------
     InputError
-        The scenario breaks rules, the dates are outside its tables, the period has gaps, or the
+        The scenario is invalid, the dates are outside its tables, the period has gaps, or the
         history is too short.
     """
     options = _Options(
@@ -149,8 +155,10 @@ def backtest(
     run = _replay(history, period, options, stage("forecast, plan and control"))
     alone, perfect = period.record(recorded), period.record(recorded)
     run_alone(period, alone, stage("alone"))
-    if unlimited := run_perfect(period, perfect, stage("perfect foresight")):
-        days = [f"{recorded.horizon.local_time(at):%Y-%m-%d}" for at in unlimited]
+    if infeasible_starts := run_perfect(period, perfect, stage("perfect foresight")):
+        days = [
+            f"{recorded.horizon.local_time(interval):%Y-%m-%d}" for interval in infeasible_starts
+        ]
         problem = f"ignores limits that no control can meet in the week from {format_names(days)}"
         warnings.append(Finding("cost_perfect", problem))
     actual = replace(cut(recorded, start, stop), devices=_without_windows(recorded, start, stop))
@@ -189,11 +197,13 @@ def backtest(
     )
     if options.risk is None:
         return result
-    plain = _replay(history, period, replace(options, risk=None), stage("the same without --risk"))
+    run_without_risk = _replay(
+        history, period, replace(options, risk=None), stage("the same without --risk")
+    )
     return replace(
         result,
-        cost_without_risk=float(costs_of(plain.flows, is_shared).sum()),
-        violations_without_risk=check_network(actual, plain.flows),
+        cost_without_risk=float(costs_of(run_without_risk.flows, is_shared).sum()),
+        violations_without_risk=check_network(actual, run_without_risk.flows),
     )
 
 
@@ -227,18 +237,18 @@ def _power_flow(network: Network, flows: FlowRecord, at: slice) -> Floats:
 
 
 def _check_options(options: _Options) -> None:
-    findings = []
+    errors = []
     if options.scheme not in SCHEMES:
         advice = suggest_name(options.scheme, SCHEMES) or f"choose one of {', '.join(SCHEMES)}"
-        findings.append(Finding("--scheme", f"{options.scheme!r} is not a scheme", advice))
+        errors.append(Finding("--scheme", f"{options.scheme!r} is not a scheme", advice))
     if options.risk is not None and not 0.0 < options.risk < 0.5:
         problem = f"is {options.risk:g}, but must be above 0 and below 0.5"
-        findings.append(Finding("--risk", problem, "0.01 stands for 1 % of the intervals"))
+        errors.append(Finding("--risk", problem, "0.01 stands for 1 % of the intervals"))
     if options.min_group_size < MIN_GROUP_SIZE:
         problem = f"is {options.min_group_size}, but must be at least {MIN_GROUP_SIZE}"
-        findings.append(Finding("--min-group-size", problem))
-    if findings:
-        raise InputError(findings)
+        errors.append(Finding("--min-group-size", problem))
+    if errors:
+        raise InputError(errors)
 
 
 def _dates(
@@ -254,15 +264,15 @@ def _dates(
         advice = "give the loads, the generation and the tariff of many days, with dates"
         raise InputError([Finding(f"the tables of {history.scenario.name}", problem, advice)])
     advice = f"choose dates from {begin + timedelta(1)} to {end}, or extend the tables"
-    findings = [
+    errors = [
         Finding(option, f"is {day}, but the tables cover {begin} to {end}", advice)
         for option, day in (("--from", first), ("--to", last))
         if not begin <= day <= end
     ]
-    if last < first and not findings:
-        findings.append(Finding("--to", f"is {last}, before --from {first}", "swap the two dates"))
-    if findings:
-        raise InputError(findings)
+    if last < first and not errors:
+        errors.append(Finding("--to", f"is {last}, before --from {first}", "swap the two dates"))
+    if errors:
+        raise InputError(errors)
     return first, last
 
 
@@ -283,7 +293,9 @@ def _period(history: History, first: date, last: date) -> Period:
     owners = {device.bus for device in recorded.devices}
     loads = np.abs(np.nan_to_num([recorded.load_p_mw, recorded.load_q_mvar])).sum(axis=(0, 2))
     members = [
-        at for at, bus in enumerate(recorded.network.buses) if loads[at] or bus.name in owners
+        index
+        for index, bus in enumerate(recorded.network.buses)
+        if loads[index] or bus.name in owners
     ]
     return Period(expand_sessions(recorded, start, stop), bounds, tuple(members))
 
@@ -314,7 +326,7 @@ def _replay(
     aggregator = _aggregator(options, period.members)
     for start, end in period.windows(1):
         actual, count = period.horizon(start, end, LOOK_AHEAD_HOURS, flows), end - start
-        outlook = forecast_scenario(
+        forecast = forecast_scenario(
             recorded,
             start,
             start + actual.horizon.interval_count,
@@ -322,27 +334,27 @@ def _replay(
             external=history.external,
             prices_until=end if options.estimate_prices else None,
         )
-        expected, relaxed = relax_unreachable(outlook.scenario)
+        expected, relaxed = relax_unreachable(forecast.scenario)
         history_days = min(round(start * recorded.horizon.hours / 24), HISTORY_DAYS)
         prepared = prepare_day(
-            replace(outlook, scenario=expected),
+            replace(forecast, scenario=expected),
             *(period.members, options.scheme, aggregator, options.risk, history_days),
         )
         measured = site_models(actual, actual.day(), period.members)
-        live = None if options.scheme == "alone" else aggregator
-        operation = operate(prepared.policies, measured, count, live)
+        realtime_aggregator = None if options.scheme == "alone" else aggregator
+        operation = operate(prepared.policies, measured, count, realtime_aggregator)
         flows.add(actual, start, measured, operation.setpoints)
-        at = slice(start - origin, end - origin)
-        _record_forecast(run, outlook, at)
+        intervals = slice(start - origin, end - origin)
+        _record_forecast(run, forecast, intervals)
         for bus, envelope in prepared.envelopes.items():
             if run.envelopes_mw is None:
                 run.envelopes_mw = np.full((2, *flows.net_p_mw.shape), np.nan)
-            run.envelopes_mw[:, bus, at] = base * np.array(envelope)[:, :count]
-        problems = [*prepared.problems]
-        problems += [f"device {name} could not reach its target" for name in relaxed]
-        problems += ["a store ran empty and left demand unserved"] * (operation.unserved > 1e-9)
-        for problem in dict.fromkeys(problems):
-            run.problems.setdefault(problem, []).append(actual.horizon.start[:10])
+            run.envelopes_mw[:, bus, intervals] = base * np.array(envelope)[:, :count]
+        fallbacks = [*prepared.problems]
+        fallbacks += [f"device {name} could not reach its target" for name in relaxed]
+        fallbacks += ["a store ran empty and left demand unserved"] * (operation.unserved > 1e-9)
+        for fallback in dict.fromkeys(fallbacks):
+            run.problems.setdefault(fallback, []).append(actual.horizon.start[:10])
         advance(count)
     return run
 

@@ -1,4 +1,8 @@
-"""The result of a backtest, with its JSON object and its tables."""
+"""The result of a backtest, with its JSON object and its tables.
+
+In names, ``alone`` is stand-alone operation and ``perfect`` the optimum under perfect foresight.
+The risk is the accepted fraction of intervals with a violated network limit.
+"""
 
 from dataclasses import dataclass, field
 from datetime import date
@@ -37,7 +41,7 @@ class SiteResult:
 
     @property
     def saving(self) -> float:
-        """The member's cost alone minus its cost in the community."""
+        """The member's stand-alone cost minus its cost in the community."""
         return self.cost_alone - self.cost
 
 
@@ -48,7 +52,7 @@ class NetworkResult:
     Attributes
     ----------
     is_violated
-        True where a voltage limit or a rating is broken, or no power flow exists.
+        True where a voltage limit or a rating is violated, or no power flow exists.
     voltage_min_pu, voltage_max_pu, loading_max
         The extremes over all buses and branches; NaN without a power flow.
     """
@@ -162,10 +166,10 @@ class Backtest:
 
     def summary(self) -> dict[str, Any]:
         """Return the JSON object of ``veilgrid backtest --json``."""
-        without = None
+        without_risk = None
         if self.cost_without_risk is not None and self.violations_without_risk is not None:
             violations = self.violations_without_risk.summary()
-            without = {"cost": self.cost_without_risk, "violations": violations}
+            without_risk = {"cost": self.cost_without_risk, "violations": violations}
         return {
             "scenario": self.period.name,
             "from": self.first_day.isoformat(),
@@ -180,8 +184,8 @@ class Backtest:
             "sites": [vars(site) | {"saving": site.saving} for site in self.sites],
             "violations": self.violations.summary(),
             "violations_alone": self.violations_alone.summary(),
-            "without_risk": without,
-            "margin_cost": None if without is None else self.cost - without["cost"],  # type: ignore[operator]
+            "without_risk": without_risk,
+            "margin_cost": None if without_risk is None else self.cost - without_risk["cost"],  # type: ignore[operator]
             "losses_kwh": self.violations.losses_kwh,
             "forecast": self.forecast.summary(),
             "warnings": [

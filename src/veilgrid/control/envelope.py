@@ -4,11 +4,12 @@
 by sample, so that correlated errors add up. A limit is narrowed by a Student-t quantile of their
 root mean square. The plan keeps the margin of all errors.
 
-*Envelopes.* Each site describes a path of growing import and one of growing export, which pass
-through its plan. All sites advance along their paths by the same amount, as far as the network
-allows. Voltages and flows are monotone in each site's net demand, so the network is safe for every
-combination within the envelopes. The envelopes keep a reserve for the errors that no controller can
-absorb: those of the loads and of generation that cannot be curtailed.
+*Envelopes.* Each site (the load and devices of one bus) describes two piecewise linear paths of net
+demand through its plan, one of growing import and one of growing export. A position on a path is a
+fractional index of its knots. All sites advance along their paths by the same amount, as far as the
+network allows. Voltages and flows are monotone in each site's net demand, so the network is safe
+for every combination within the envelopes. The envelopes keep a reserve for the errors that no
+controller can absorb: those of the loads and of generation that cannot be curtailed.
 """
 
 from dataclasses import dataclass, field, replace
@@ -25,7 +26,7 @@ IMPORT, EXPORT = 0, 1
 """Indices of the two directions."""
 
 MARGIN_SHARE_MAX: Final = 0.1
-"""The share of a limit's room that a plan gives up at most for controllable errors."""
+"""The fraction of a limit's headroom that a plan gives up at most for controllable errors."""
 
 LOSS_ALLOWANCE: Final = 1.5
 """LinDistFlow overstates a squared voltage by about the square of its drop; this is the margin."""
@@ -34,7 +35,7 @@ DROP_WITHOUT_LIMIT: Final = 0.1
 """The relative voltage drop that is assumed for losses where no lower voltage limit exists."""
 
 ABSENCE_SHARE_MAX: Final = 0.5
-"""The share of a limit's room that is kept at most for sites whose demand is unknown."""
+"""The fraction of a limit's headroom that is kept at most for sites whose demand is unknown."""
 
 _SIDE_COSINE_MIN: Final = 0.3
 """Sides of a rating polygon that face mostly reactive power are left to the plan."""
@@ -93,8 +94,8 @@ def combine_errors(
 def error_weights(limits: Limits) -> Floats:
     """Return the effect of each bus's errors on the voltages and rated flows, (row, bus, 2)."""
     voltage = np.stack([limits.shared_resistance, limits.shared_reactance], axis=2)
-    below = limits.tree.subtree[limits.rated].toarray()[..., np.newaxis]
-    return np.concatenate([voltage, below * [1, 0], below * [0, 1]])
+    downstream = limits.tree.subtree[limits.rated].toarray()[..., np.newaxis]
+    return np.concatenate([voltage, downstream * [1, 0], downstream * [0, 1]])
 
 
 def error_margins(limits: Limits, spread: Floats, block: int, interval_count: int) -> Margins:
@@ -135,7 +136,7 @@ def absence_margins(limits: Limits, power: Floats) -> Margins:
 
 
 def _cap(limits: Limits, margins: Margins, share: float) -> Margins:
-    """Cap margins at a share of the room that each limit leaves in an unloaded network."""
+    """Cap margins at a fraction of the headroom that each limit leaves in an unloaded network."""
     slack = limits.tree.slack_voltage_pu**2
     sides = [side for side in (limits.squared_min, limits.squared_max) if side is not None]
     voltage = share * min((abs(side - slack) for side in sides), default=0.0)
@@ -146,8 +147,8 @@ def _cap(limits: Limits, margins: Margins, share: float) -> Margins:
 def narrow(limits: Limits, margins: Margins) -> Limits:
     """Return the limits with the margins taken off."""
     added = (margins.voltage, margins.voltage, margins.rating)
-    before = limits.correction or Correction(*(0.0 * part for part in added))
-    correction = Correction(*(old + new for old, new in zip(before, added, strict=True)))
+    previous = limits.correction or Correction(*(0.0 * part for part in added))
+    correction = Correction(*(old + new for old, new in zip(previous, added, strict=True)))
     return replace(limits, correction=correction)
 
 
@@ -160,22 +161,42 @@ def site_paths(model: SiteModel, plan: Floats, errors: Floats, factor: float) ->
     """
     planned, reactive = model.net_demand(plan)
     spread = factor * np.sqrt(np.mean(errors**2, axis=0))
-    ends = np.array([model.demand_p * (model.lower - plan), model.demand_p * (model.upper - plan)])
-    more, less = ends.max(axis=0).sum(axis=0), -ends.min(axis=0).sum(axis=0)
-    curtailed, can_act = model.curtailment(plan), more + less > 0.0
+    deviations = np.array(
+        [model.demand_p * (model.lower - plan), model.demand_p * (model.upper - plan)]
+    )
+    increase_max, decrease_max = (
+        deviations.max(axis=0).sum(axis=0),
+        -deviations.min(axis=0).sum(axis=0),
+    )
+    curtailed, is_flexible = model.curtailment(plan), increase_max + decrease_max > 0.0
     stores = [group for store in model.stores for group in store.groups]
-    storage_room = -ends.min(axis=0)[stores].sum(axis=0)
+    storage_headroom = -deviations.min(axis=0)[stores].sum(axis=0)
     has_generation = model.upper[model.renewable].sum(axis=0) > 0.0
-    # Sites that do not generate need export room only to stop charging when the sun fails.
-    charging = np.minimum(np.maximum(planned - model.baseline, 0.0), storage_room)
+    # Sites that do not generate need export headroom only to stop charging when PV falls short.
+    charging = np.minimum(np.maximum(planned - model.baseline, 0.0), storage_headroom)
     export_need = np.where(has_generation, curtailed + spread, charging)
-    import_need = np.where(can_act, spread, 0.0)
-    importing = [np.minimum(planned, 0.0), planned, planned + import_need, planned + spread + more]
-    exporting = [np.maximum(planned, 0.0), planned, planned - export_need, planned - spread - less]
+    import_need = np.where(is_flexible, spread, 0.0)
+    importing = [
+        np.minimum(planned, 0.0),
+        planned,
+        planned + import_need,
+        planned + spread + increase_max,
+    ]
+    exporting = [
+        np.maximum(planned, 0.0),
+        planned,
+        planned - export_need,
+        planned - spread - decrease_max,
+    ]
     active = np.array([importing, exporting])
     available = model.upper[model.renewable]
-    follows = -(model.demand_q[model.renewable] * available).sum(axis=0)
-    ratio = np.divide(follows, available.sum(axis=0), out=0.0 * follows, where=has_generation)
+    reactive_of_generation = -(model.demand_q[model.renewable] * available).sum(axis=0)
+    ratio = np.divide(
+        reactive_of_generation,
+        available.sum(axis=0),
+        out=0.0 * reactive_of_generation,
+        where=has_generation,
+    )
     reactives = np.broadcast_to(reactive, active.shape).copy()
     reactives[EXPORT] += ratio * (active[EXPORT] - planned)
     return np.stack([active, reactives], axis=1)
@@ -206,9 +227,11 @@ def site_envelope(paths: Floats, positions: tuple[Floats, Floats]) -> Envelope:
     """Return a site's envelope from its own :func:`site_paths` and the public positions."""
     limits = []
     for path, position, sign in zip(paths[:, 0], positions, (1.0, -1.0), strict=True):
-        clipped, at = np.clip(position, 0.0, len(path) - 1.0), np.arange(len(position))
+        clipped, intervals = np.clip(position, 0.0, len(path) - 1.0), np.arange(len(position))
         knot = np.minimum(clipped.astype(np.int64), len(path) - 2)
-        limit = path[knot, at] + (clipped - knot) * (path[knot + 1, at] - path[knot, at])
+        limit = path[knot, intervals] + (clipped - knot) * (
+            path[knot + 1, intervals] - path[knot, intervals]
+        )
         limits.append(np.where(np.isinf(position), sign * np.inf, limit))
     # A path that stops short of the plan takes the other limit with it.
     upper, lower = limits
@@ -240,18 +263,21 @@ def directed_rows(limits: Limits, direction: int, interval_count: int) -> tuple[
     lowest = (1.0 - DROP_WITHOUT_LIMIT) * slack
     if limits.squared_min is not None:
         lowest = min(float(np.sqrt(limits.squared_min)), slack)
-    numbers, allowances = [], []
+    row_numbers, allowances = [], []
     if (limits.squared_min, limits.squared_max)[direction] is not None:
-        numbers += [direction * count + bus for bus in range(count) if bus != tree.root]
+        row_numbers += [direction * count + bus for bus in range(count) if bus != tree.root]
         allowances += np.delete(_voltage_allowance(tree, slack - lowest), tree.root).tolist()
     for side in np.flatnonzero(sign * np.cos(limits.angles) > _SIDE_COSINE_MIN):
-        numbers += ((2 + side) * count + limits.rated).tolist()
+        row_numbers += ((2 + side) * count + limits.rated).tolist()
         allowances += (tree.rating_pu[limits.rated] * (1.0 - lowest / slack)).tolist()
-    weights, bounds = np.zeros((len(numbers), count, 2)), np.zeros((len(numbers), interval_count))
-    for row, (number, allowance) in enumerate(zip(numbers, allowances, strict=True)):
-        weights[row, :, 0], weights[row, :, 1], bound = limits.row(number)
+    weights, bounds = (
+        np.zeros((len(row_numbers), count, 2)),
+        np.zeros((len(row_numbers), interval_count)),
+    )
+    for row, (row_number, allowance) in enumerate(zip(row_numbers, allowances, strict=True)):
+        weights[row, :, 0], weights[row, :, 1], bound = limits.row(row_number)
         bounds[row] = bound - (allowance if direction == IMPORT else 0.0)
         if limits.correction is not None:
-            kind, bus = divmod(number, count)
+            kind, bus = divmod(row_number, count)
             bounds[row] -= limits.correction[min(kind, 2)][bus] * (INNER_RADIUS if kind > 1 else 1)
     return weights, bounds

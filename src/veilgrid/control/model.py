@@ -7,6 +7,9 @@ of a device. This module sorts its rows by their structure, not by the kind of d
 * A single row that sums one variable over a window is a store as well (a charging session).
 * A row within one interval is a *coupling row* (an inverter rating, a shared charger).
 * A device with any other row keeps its planned set-points, which are known to be feasible.
+
+A group has one variable per interval, such as a battery's charging power. A window is the range of
+intervals in which a car is plugged in or an appliance may run.
 """
 
 from collections.abc import Iterable
@@ -25,7 +28,9 @@ RENEWABLE: Final = ("pv", "wind")
 
 @dataclass(frozen=True, kw_only=True)
 class Store:
-    """The dynamics ``e_t = keep e_(t-1) + source + charge_gain x_c - discharge_gain x_d``.
+    """The dynamics of an energy store.
+
+    ``e_t = retention e_(t-1) + source + charge_gain x_c - discharge_gain x_d``.
 
     Arrays have shape (interval,). Energies are per-unit of power times hours.
 
@@ -168,16 +173,16 @@ def site_model(site: Site, devices: Iterable[Device], base_mva: float) -> SiteMo
     by_name = {device.name: device for device in devices}
     count, spans = site.interval_count, site.spans
     index = np.array([span.start for span in spans], np.int64)[:, np.newaxis] + np.arange(count)
-    least = site.least[index] if len(site.least) else np.zeros(index.shape)
+    min_when_on = site.least[index] if len(site.least) else np.zeros(index.shape)
     demand_p, demand_q = (
         -np.bincount(matrix.indices, matrix.data, len(site.linear))[index].astype(np.float64)
         for matrix in (site.inject_p, site.inject_q)
     )
     entries = _device_entries(site, index.size)
     is_energy = np.array([span.group == "energy" for span in spans], bool)
-    last = np.full(len(site.row_lower), -1)
-    np.maximum.at(last, entries.row, entries.interval)
-    is_linking = is_energy[entries.group] | (entries.interval < last[entries.row])
+    last_interval = np.full(len(site.row_lower), -1)
+    np.maximum.at(last_interval, entries.row, entries.interval)
+    is_linking = is_energy[entries.group] | (entries.interval < last_interval[entries.row])
     is_linked = np.isin(entries.row, entries.row[is_linking])
     linked, coupling = entries.where(is_linked), entries.where(~is_linked)
     stores, stateless = [], []
@@ -191,25 +196,25 @@ def site_model(site: Site, devices: Iterable[Device], base_mva: float) -> SiteMo
             continue
         if not np.isin(device_entries.group, groups).all():
             continue
-        is_own = np.isin(coupling.group, groups)
-        shares_rows = np.isin(coupling.row[~is_own], coupling.row[is_own]).any()
+        is_of_device = np.isin(coupling.group, groups)
+        shares_rows = np.isin(coupling.row[~is_of_device], coupling.row[is_of_device]).any()
         has_window = getattr(by_name[device], "window_end", None) is not None
-        if has_window and (shares_rows or least[groups].any()):
+        if has_window and (shares_rows or min_when_on[groups].any()):
             continue  # Only the plan guarantees that it meets its deadline.
         if is_energy[groups].any():
             initial = getattr(by_name[device], "energy_initial_mwh", 0.0) / base_mva
-            store = _chain_store(site, device_entries, last, demand_p, initial)
+            store = _chain_store(site, device_entries, last_interval, demand_p, initial)
         else:
             store = _window_store(site, device_entries, demand_p)
         stores += [] if store is None else [replace(store, has_window=has_window)]
-    rows, bounds = _coupling_rows(site, coupling, last)
+    rows, bounds = _coupling_rows(site, coupling, last_interval)
     return SiteModel(
         spans=spans,
         load_p=site.load_p,
         load_q=site.load_q,
         lower=site.lower[index],
         upper=site.upper[index],
-        least=least,
+        least=min_when_on,
         linear=site.linear[index],
         quadratic=site.quadratic[index],
         demand_p=demand_p,
@@ -224,12 +229,12 @@ def site_model(site: Site, devices: Iterable[Device], base_mva: float) -> SiteMo
 
 
 def _gates(site: Site, index: Integers) -> tuple[Gate, ...]:
-    gates = []
+    conditional_rows = []
     for variable, row, bound in site.conditions:
         rows = site.matrix[row : row + site.interval_count]
         weights = np.asarray(rows.sum(axis=0)).ravel()[index].T
-        gates.append(Gate(variable // site.interval_count, weights, bound))
-    return tuple(gates)
+        conditional_rows.append(Gate(variable // site.interval_count, weights, bound))
+    return tuple(conditional_rows)
 
 
 def _device_entries(site: Site, width: int) -> _Entries:
@@ -266,9 +271,9 @@ def _chain_store(
         return np.bincount(chosen.interval + delay, chosen.value, count).astype(np.float64)
 
     scale, span = coefficients(energies[0]), site.spans[energies[0]]
-    keep, source = -coefficients(energies[0], 1) / scale, site.row_lower[rows] / scale
-    keep[0] = keep[1] if count > 1 else 1.0
-    source[0] -= keep[0] * initial
+    retention, source = -coefficients(energies[0], 1) / scale, site.row_lower[rows] / scale
+    retention[0] = retention[1] if count > 1 else 1.0
+    source[0] -= retention[0] * initial
     return Store(
         device=span.device,
         kind=span.kind,
@@ -276,7 +281,7 @@ def _chain_store(
         discharge=discharges[0] if discharges else None,
         energy=energies[0],
         initial=initial,
-        keep=keep,
+        keep=retention,
         source=source,
         charge_gain=-coefficients(charges[0]) / scale,
         discharge_gain=coefficients(discharges[0]) / scale if discharges else np.ones(count),

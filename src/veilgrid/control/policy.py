@@ -1,10 +1,11 @@
 """Turn a site's day-ahead plan into a policy: the value of stored energy in every interval.
 
-A plan holds for one forecast only. To act on what really happens, each store needs to know what a
-unit of energy is worth later. That value comes from stochastic dynamic programming over the error
-samples of the forecast. In each sample the store faces its share of the community's exchange: it
-pays ``buy`` for moving the community into import and earns ``sell`` for moving it into export. With
-equal batteries this is the optimal policy of one large battery at the substation.
+A plan holds for one forecast only. To act on what really happens, each store (a battery, a car or a
+thermal store) needs to know what a unit of energy is worth later. That value comes from stochastic
+dynamic programming over the error samples of the forecast. In each sample the store faces its share
+of the community's net import: it pays ``buy`` for moving the community into import and earns
+``sell`` for moving it into export. With equal batteries this is the optimal policy of one large
+battery at the substation.
 
 A site needs its own model, plan and error samples, the tariff, and one vector of community sums
 (:func:`day_ahead_contribution`).
@@ -66,15 +67,15 @@ class SiteTerms:
         cls, buy: Floats, sell: Floats, charges: Charges | None, hours: float, base_mva: float
     ) -> "SiteTerms":
         """Combine the tariff of a :class:`~veilgrid.grid.day.Day` with a site's contract."""
-        blank = np.zeros(len(buy))
-        charges = charges or Charges(import_price=blank, export_price=blank)
+        zeros = np.zeros(len(buy))
+        charges = charges or Charges(import_price=zeros, export_price=zeros)
         return cls(
             buy=buy,
             sell=sell,
             import_price=charges.import_price * (hours * base_mva),
             export_price=charges.export_price * (hours * base_mva),
-            lower=blank - charges.export_max_mw / base_mva,
-            upper=blank + charges.import_max_mw / base_mva,
+            lower=zeros - charges.export_max_mw / base_mva,
+            upper=zeros + charges.import_max_mw / base_mva,
             peak_price=charges.peak_price * base_mva,
             peak_reached=charges.peak_reached_mw / base_mva,
         )
@@ -113,7 +114,7 @@ class StoreValue:
     Attributes
     ----------
     levels : (interval, level)
-        Spans the energies from which the store can still meet all its later obligations.
+        A grid over the energies from which the store can still meet all its later obligations.
     marginal : (interval, level - 1)
         The value of one more unit of energy between two levels.
     """
@@ -133,7 +134,7 @@ class Policy:
     values
         One entry for each store of the site's model.
     opening_costs
-        By device without a window, how the cost of the horizon depends on its initial energy.
+        For each stationary store, how the cost of the horizon depends on its initial energy.
     planned_peak : per-unit
         The import up to which the plan accepts the peak charge.
     is_damped
@@ -186,13 +187,13 @@ def make_policy(
     hours
         Length of an interval.
     final_costs
-        The ``opening_costs`` of the horizon that follows. Without them, energy that is left at the
-        end has no value.
+        The ``initial_energy_costs`` of the horizon that follows. Without them, energy that is left
+        at the end has no value.
     """
     net_samples = _net_samples(model, plan, errors)
     peak = max(terms.peak_reached, float(model.net_demand(plan)[0].max()))
     peak = peak if terms.peak_price > 0.0 else math.inf
-    values, opening_costs = [], {}
+    values, initial_energy_costs = [], {}
     for store in model.stores:
         capacity = _capacity(model, store, hours)
         share = np.divide(capacity, sums[-1], out=np.zeros_like(capacity), where=sums[-1] > 0.0)
@@ -200,15 +201,15 @@ def make_policy(
         balancing = planned - np.minimum(share, 1.0) * sums[:-1]
         cost = _StageCost(model, store, terms, balancing, planned - net_samples, peak)
         final = None if store.has_window else (final_costs or {}).get(store.device)
-        value, opening = _value_store(model, store, plan, cost, final)
+        value, initial_energy_cost = _value_store(model, store, plan, cost, final)
         values.append(value)
         if not store.has_window:
-            opening_costs[store.device] = opening
+            initial_energy_costs[store.device] = initial_energy_cost
     return Policy(
         terms=terms,
         plan=plan,
         values=tuple(values),
-        opening_costs=opening_costs,
+        opening_costs=initial_energy_costs,
         planned_peak=peak,
         is_damped=hours < 0.25,
     )
@@ -221,15 +222,15 @@ def _net_samples(model: SiteModel, plan: Floats, errors: Floats) -> Floats:
 def _capacity(model: SiteModel, store: Store, hours: float) -> Floats:
     """Return the electrical energy with which a store can balance deviations, (interval,)."""
     power = (model.upper - model.lower)[store.groups].sum(axis=0)
-    room = float(store.upper.max() - store.lower.min())
-    return np.asarray(np.minimum(room * hours / store.charge_gain, SHARE_HOURS * power))
+    usable_energy = float(store.upper.max() - store.lower.min())
+    return np.asarray(np.minimum(usable_energy * hours / store.charge_gain, SHARE_HOURS * power))
 
 
 class _StageCost:
     """The cost of a store's power in one interval, for each error sample.
 
-    ``balancing`` and ``own_balancing`` (sample, interval) are the powers at which the community's
-    exchange and the site's own net demand are zero.
+    ``balancing`` and ``site_balancing`` (sample, interval) are the powers at which the community's
+    net import and the site's own net demand are zero.
     """
 
     def __init__(
@@ -275,8 +276,8 @@ class _StageCost:
             cost += max(self.sell[t], 0.0) * curtailed
             cost += terms.import_price[t] * np.maximum(net, 0.0)
             cost -= terms.export_price[t] * np.minimum(net, 0.0)
-            beyond = np.maximum(net - self.upper[t], terms.lower[t] - net)
-            cost += self.penalty * np.maximum(beyond, 0.0)
+            violation = np.maximum(net - self.upper[t], terms.lower[t] - net)
+            cost += self.penalty * np.maximum(violation, 0.0)
         return np.asarray(cost)
 
 
@@ -289,8 +290,8 @@ def _power_range(model: SiteModel, store: Store, plan: Floats) -> tuple[Floats, 
 
     def highest(group: int) -> Floats:
         weight = model.rows[:, :, group]
-        room = np.divide(slack, weight, out=np.full_like(slack, np.inf), where=weight > 0.0)
-        allowed = np.maximum(room.min(axis=1, initial=np.inf), plan[group])
+        headroom = np.divide(slack, weight, out=np.full_like(slack, np.inf), where=weight > 0.0)
+        allowed = np.maximum(headroom.min(axis=1, initial=np.inf), plan[group])
         return np.asarray(np.minimum(model.upper[group], allowed))
 
     lowest = model.lower[store.charge]
@@ -302,13 +303,15 @@ def _power_range(model: SiteModel, store: Store, plan: Floats) -> tuple[Floats, 
 def _viable_levels(store: Store, lowest: Floats, highest: Floats) -> Floats:
     """Return energy levels, (interval, level), from which all later bounds can be met."""
     floor, ceiling = store.lower.copy(), store.upper.copy()
-    cautious = np.where(store.source < 0.0, HEAT_RESERVE * store.source, store.source)
-    most = cautious + store.charge_gain * highest
-    least = store.source + np.where(lowest > 0.0, store.charge_gain, store.discharge_gain) * lowest
+    source_with_reserve = np.where(store.source < 0.0, HEAT_RESERVE * store.source, store.source)
+    gain_max = source_with_reserve + store.charge_gain * highest
+    gain_min = (
+        store.source + np.where(lowest > 0.0, store.charge_gain, store.discharge_gain) * lowest
+    )
     for t in range(len(floor) - 1, 0, -1):
         if store.keep[t] > 0.0:
-            ceiling[t - 1] = min(ceiling[t - 1], (ceiling[t] - least[t]) / store.keep[t])
-            needed = (floor[t] - most[t]) / store.keep[t]
+            ceiling[t - 1] = min(ceiling[t - 1], (ceiling[t] - gain_min[t]) / store.keep[t])
+            needed = (floor[t] - gain_max[t]) / store.keep[t]
             floor[t - 1] = min(max(floor[t - 1], needed), ceiling[t - 1])
     return np.asarray(floor[:, np.newaxis] + np.outer(ceiling - floor, np.linspace(0, 1, LEVELS)))
 
@@ -321,32 +324,34 @@ def _value_store(
     Stage cost and value are piecewise linear, so the best power either reaches one of the next
     energy levels or lies at a kink of the stage cost.
     """
-    lowest, highest = _power_range(model, store, plan)
-    levels = _viable_levels(store, lowest, highest)
+    power_min, power_max = _power_range(model, store, plan)
+    levels = _viable_levels(store, power_min, power_max)
     # Row t of these two belongs to the start of interval t, and row t + 1 to its end.
-    starts, future = np.vstack([levels[:1], levels]), np.zeros((len(levels) + 1, LEVELS))
+    starts, cost_to_go = np.vstack([levels[:1], levels]), np.zeros((len(levels) + 1, LEVELS))
     if final is not None:
-        future[-1] = np.interp(levels[-1], *final)
+        cost_to_go[-1] = np.interp(levels[-1], *final)
     samples, kink_count = cost.kinks.shape[1:]
     power = np.empty((LEVELS, samples, LEVELS + kink_count))
     for t in reversed(range(len(levels))):
-        if lowest[t] == highest[t] == store.source[t] == 0.0:  # The device is absent.
-            future[t] = np.interp(store.keep[t] * starts[t], levels[t], future[t + 1])
+        if power_min[t] == power_max[t] == store.source[t] == 0.0:  # The device is absent.
+            cost_to_go[t] = np.interp(store.keep[t] * starts[t], levels[t], cost_to_go[t + 1])
             continue
         charge_gain, discharge_gain = store.charge_gain[t], store.discharge_gain[t]
         idle = (store.keep[t] * starts[t] + store.source[t])[:, np.newaxis, np.newaxis]
         change = levels[t] - idle
         to_level = change / np.where(change > 0.0, charge_gain, discharge_gain)
-        to_level = np.minimum(np.maximum(to_level, lowest[t]), highest[t])
+        to_level = np.minimum(np.maximum(to_level, power_min[t]), power_max[t])
         power[:, :, :LEVELS] = to_level
         kinks = np.minimum(np.maximum(cost.kinks[t], to_level[:, :, :1]), to_level[:, :, -1:])
         power[:, :, LEVELS:] = kinks
         total = cost(t, power)
         for part, moves in ((total[:, :, :LEVELS], to_level), (total[:, :, LEVELS:], kinks)):
             after = idle + moves * np.where(moves > 0.0, charge_gain, discharge_gain)
-            part += np.interp(after, levels[t], future[t + 1])
+            part += np.interp(after, levels[t], cost_to_go[t + 1])
         expected = total.min(axis=2).sum(axis=1) / samples
-        future[t] = expected - expected[0]
+        cost_to_go[t] = expected - expected[0]
     width = np.diff(levels)
-    marginal = np.divide(-np.diff(future[1:]), width, out=np.zeros_like(width), where=width > 1e-14)
-    return StoreValue(levels, marginal), EnergyCost(starts[0], future[0])
+    marginal = np.divide(
+        -np.diff(cost_to_go[1:]), width, out=np.zeros_like(width), where=width > 1e-14
+    )
+    return StoreValue(levels, marginal), EnergyCost(starts[0], cost_to_go[0])

@@ -1,17 +1,19 @@
 """Real-time control of one site from its own state, its own policy and a few community sums.
 
-1. Each site computes an :class:`Offer`: the net demand that it wants at each of a few public price
-   steps between ``buy`` and ``sell`` (:func:`make_offer`).
-2. The committee adds the offers up. The sums are the community's net demand at each step, and their
-   differences are its headroom.
+1. Each site computes a :class:`Offer`: its net demand at each of a few public price
+   steps between the tariff's ``buy`` and ``sell`` (:func:`make_offer`).
+2. The computing parties add the curves up on secret shares. The sums are the community's net
+   demand at each step, and their differences are its headroom.
 3. Each site finds the position between the steps at which the sum is zero, or the end of the range
-   if there is none, and runs its devices at its own offer for that position (:func:`follow`).
+   if there is none, and runs its devices at that point of its own curve (:func:`follow`).
 
-An offer depends on the site's load, generation and stored energy, but not on the present power of
-its devices. The loop therefore has no fast feedback path, and a late sum only makes the response
-late. Without a sum, a site falls back to :func:`self_consume`.
+A demand curve depends on the site's load, generation and stored energy, but not on the present
+power of its devices. The loop therefore has no fast feedback path, and a late sum only makes the
+response late. Without a sum, a site falls back to :func:`self_consume`.
 
-All functions read only interval ``t`` of the ``measured`` model.
+A store is a battery, a car or a thermal store, and a group is one controllable quantity of a
+device, such as its charging power. All functions read only interval ``t`` of the ``measured``
+model.
 """
 
 from dataclasses import dataclass, field
@@ -27,7 +29,7 @@ PRICE_STEPS: Final = 4
 """Number of prices from ``buy`` down to the value of surplus generation."""
 
 SUM_COUNT: Final = 2 * PRICE_STEPS
-"""Length of an offer: the price steps, a point between each two of them, and ``sell``."""
+"""Length of a demand curve: the price steps, a point between each two of them, and ``sell``."""
 
 _TIE: Final = 1e-6
 """Relative price difference that breaks ties in favour of acting now."""
@@ -68,12 +70,12 @@ class Offer:
 def make_offer(
     policy: Policy, measured: SiteModel, t: int, state: SiteState, remaining: float = 1.0
 ) -> Offer:
-    """Compute a site's offer for interval ``t``.
+    """Compute a site's demand curve for interval ``t``.
 
     Parameters
     ----------
     policy
-        From the latest plan.
+        The policy that was derived from the latest plan.
     measured
         The site's model with the present load, available generation and heat demand in interval t.
     t
@@ -86,21 +88,21 @@ def make_offer(
     terms = policy.terms
     buy, sell = float(terms.buy[t]), float(terms.sell[t])
     import_price, export_price = float(terms.import_price[t]), float(terms.export_price[t])
-    level = max(abs(buy), abs(sell)) or 1.0
-    tie = _TIE * level
-    high, low = buy + tie, min(max(sell, 0.0), buy) - tie
-    steps = np.append(high + (low - high) * _FRACTIONS, min(sell - tie, low))
-    site_prices = [steps + import_price, steps - export_price]
+    price_scale = max(abs(buy), abs(sell)) or 1.0
+    tie_break = _TIE * price_scale
+    high, low = buy + tie_break, min(max(sell, 0.0), buy) - tie_break
+    price_steps = np.append(high + (low - high) * _FRACTIONS, min(sell - tie_break, low))
+    site_prices = [price_steps + import_price, price_steps - export_price]
     if terms.peak_price > 0.0:
         site_prices.append(site_prices[0] + terms.peak_price)
-    prices = np.unique(np.concatenate([*site_prices, level * _EMERGENCY_PRICES]))
-    setpoints = _merit_order(policy, measured, t, state, prices[::-1], tie, remaining)
+    prices = np.unique(np.concatenate([*site_prices, price_scale * _EMERGENCY_PRICES]))
+    setpoints = _merit_order(policy, measured, t, state, prices[::-1], tie_break, remaining)
     totals = measured.load_p[t] + measured.demand_p[:, t] @ setpoints
     columns = 2 * (len(prices) - 1 - np.searchsorted(prices, site_prices))
     importing, exporting = np.maximum(totals[columns[0]], 0.0), np.minimum(totals[columns[1]], 0.0)
     if terms.peak_price > 0.0:
-        paid = max(policy.planned_peak, state.peak)
-        importing = np.maximum(np.minimum(importing, paid), totals[columns[2]])
+        paid_peak = max(policy.planned_peak, state.peak)
+        importing = np.maximum(np.minimum(importing, paid_peak), totals[columns[2]])
     at_steps = np.where(importing > -exporting, importing, exporting)
     # Between two steps, stores stop discharging before any starts to charge. A site with fees
     # passes through self-consumption instead.
@@ -120,7 +122,7 @@ def make_offer(
 
 
 def clearing_position(sums: Floats) -> float:
-    """Return where the summed offers cross zero, between 0 (``buy``) and ``SUM_COUNT - 1``."""
+    """Return where the summed curves cross zero, between 0 (``buy``) and ``SUM_COUNT - 1``."""
     above = int(np.searchsorted(sums, 0.0))
     if above in (0, len(sums)):
         return float(max(above - 1, 0))
@@ -140,9 +142,9 @@ def follow(
 ) -> Floats:
     """Return the set-points, (group,), for a :func:`clearing_position`.
 
-    ``offer`` is the site's present offer. If the sums are late, ``summed`` is the earlier offer
-    that went into them. The devices then deliver the power that was cleared for that offer, as far
-    as the present offer allows.
+    ``curve`` is the site's present demand curve. If the sums are late, ``summed_curve`` is the
+    earlier one that went into them. The devices then deliver the power that was cleared for that
+    curve, as far as the present one allows.
     """
     cleared = summed or offer
     demand = np.interp(position, np.arange(SUM_COUNT), cleared.demands)
@@ -234,17 +236,17 @@ def _variable_bounds(
 ) -> tuple[Floats, Floats]:
     """Narrow the bounds of the powers so that every store ends the interval at a viable level."""
     lower, upper = model.lower[:, t].copy(), model.upper[:, t].copy()
-    for number, store in enumerate(model.stores):
-        idle = _idle_energy(store, t, state.energy[number], remaining)
+    for index, store in enumerate(model.stores):
+        idle = _idle_energy(store, t, state.energy[index], remaining)
         if values is None:
             floor, ceiling = store.lower[t], store.upper[t]
         else:
-            floor, ceiling = values[number].levels[t, 0], values[number].levels[t, -1]
+            floor, ceiling = values[index].levels[t, 0], values[index].levels[t, -1]
         gains = (remaining * store.charge_gain[t], -remaining * store.discharge_gain[t])
         for group, gain in zip(store.groups, gains, strict=False):
-            least, most = sorted(((floor - idle) / gain, (ceiling - idle) / gain))
-            upper[group] = max(min(upper[group], most), lower[group])
-            lower[group] = min(max(lower[group], least), upper[group])
+            power_min, power_max = sorted(((floor - idle) / gain, (ceiling - idle) / gain))
+            upper[group] = max(min(upper[group], power_max), lower[group])
+            lower[group] = min(max(lower[group], power_min), upper[group])
     return lower, upper
 
 
@@ -269,14 +271,14 @@ def _merit_order(
         best[group] = gain / quadratic[group] if model.quadratic[group, t] else np.sign(gain) * 1e12
     column = prices[:, np.newaxis]
     for store, value, energy in zip(model.stores, policy.values, state.energy, strict=True):
-        room = (value.levels[t] - _idle_energy(store, t, energy, remaining)) / remaining
+        energy_changes = (value.levels[t] - _idle_energy(store, t, energy, remaining)) / remaining
         marginal, group, gain = value.marginal[t], store.charge, store.charge_gain[t]
-        worthwhile = (marginal * gain - linear[group] - column) / quadratic[group]
-        best[group] = np.minimum(room[1:] / gain, worthwhile).max(axis=1)
+        break_even_power = (marginal * gain - linear[group] - column) / quadratic[group]
+        best[group] = np.minimum(energy_changes[1:] / gain, break_even_power).max(axis=1)
         if store.discharge is not None:
             group, gain = store.discharge, store.discharge_gain[t]
-            worthwhile = (column - linear[group] - marginal * gain) / quadratic[group]
-            best[group] = np.minimum(room[:-1] / -gain, worthwhile).max(axis=1)
+            break_even_power = (column - linear[group] - marginal * gain) / quadratic[group]
+            best[group] = np.minimum(energy_changes[:-1] / -gain, break_even_power).max(axis=1)
     best = np.minimum(np.maximum(best, lower[:, np.newaxis]), upper[:, np.newaxis])
     _net_out(model, best)
     if policy.is_damped:
@@ -294,15 +296,15 @@ def _merit_order(
 def _damp(
     policy: Policy, model: SiteModel, t: int, state: SiteState, prices: Floats, best: Floats
 ) -> None:
-    """Make the power of batteries proportional to their gain at the inner prices, in place.
+    """Make the power of batteries proportional to their gain at intermediate prices, in place.
 
-    The response at ``buy`` and at the value of surplus stays exact and bounds the inner ones.
+    The responses at ``buy`` and at the value of surplus stay exact and bound those in between.
     """
     terms = policy.terms
     high = terms.buy[t] + terms.import_price[t]
     low = min(max(terms.sell[t], 0.0), terms.buy[t]) - terms.export_price[t]
-    inner = np.flatnonzero((prices < high) & (prices > low))
-    if not len(inner) or inner[0] == 0 or inner[-1] == len(prices) - 1:
+    intermediate = np.flatnonzero((prices < high) & (prices > low))
+    if not len(intermediate) or intermediate[0] == 0 or intermediate[-1] == len(prices) - 1:
         return
     for store, value, energy in zip(model.stores, policy.values, state.energy, strict=True):
         if store.discharge is None:
@@ -310,26 +312,26 @@ def _damp(
         levels = value.levels[t]
         marginal = np.interp(energy, (levels[1:] + levels[:-1]) / 2.0, value.marginal[t])
         gains = (
-            marginal * store.charge_gain[t] - prices[inner],
-            prices[inner] - marginal * store.discharge_gain[t],
+            marginal * store.charge_gain[t] - prices[intermediate],
+            prices[intermediate] - marginal * store.discharge_gain[t],
         )
         for group, gain in zip(store.groups, gains, strict=True):
             power = model.upper[group, t] * (gain - model.linear[group, t]) / (high - low)
-            least, most = sorted(best[group, [inner[0] - 1, inner[-1] + 1]])
-            best[group, inner] = np.clip(power, least, most)
+            power_min, power_max = sorted(best[group, [intermediate[0] - 1, intermediate[-1] + 1]])
+            best[group, intermediate] = np.clip(power, power_min, power_max)
 
 
 def _net_out(model: SiteModel, setpoints: Floats) -> None:
     """Cancel simultaneous charging and discharging in place."""
     for store in model.stores:
         if store.discharge is not None:
-            both = np.minimum(setpoints[store.charge], setpoints[store.discharge])
-            setpoints[store.charge] -= both
-            setpoints[store.discharge] -= both
+            overlap = np.minimum(setpoints[store.charge], setpoints[store.discharge])
+            setpoints[store.charge] -= overlap
+            setpoints[store.discharge] -= overlap
 
 
 def _enforce_gates(model: SiteModel, t: int, setpoints: Floats) -> None:
-    """Reduce in place the powers that are allowed only within a bound, such as a grid rule."""
+    """Reduce in place the powers that violate a conditional row, such as PV-only charging."""
     for group, weights, bound in model.gates:
         excess = np.maximum(weights[t] @ setpoints - bound[t], 0.0)
         setpoints[group] = np.maximum(setpoints[group] - excess / weights[t, group], 0.0)
@@ -340,7 +342,7 @@ def _enforce_rows(
 ) -> None:
     """Move set-points (group, point) in place until they meet ``rows @ x <= bounds``.
 
-    Reactive power gives way first, then the stores reduce their power, then they reverse it, and
+    Reactive power is adjusted first, then the stores reduce their power, then they reverse it, and
     generation changes last.
     """
     if not len(bounds) or (rows @ points <= bounds[:, np.newaxis] + _TOLERANCE).all():
@@ -353,14 +355,14 @@ def _enforce_rows(
         excess = rows @ points - bounds[:, np.newaxis]
         if (excess <= _TOLERANCE).all():
             break
-        way = limit - points[group]
-        effect = rows[:, group, np.newaxis] * way
+        direction = limit - points[group]
+        effect = rows[:, group, np.newaxis] * direction
         needed = np.divide(excess, -effect, out=np.zeros_like(effect), where=effect < -_TOLERANCE)
         # A move may not break a row that holds, unless generation can repair that row afterwards.
         is_blocking = (effect > _TOLERANCE) & (excess <= _TOLERANCE)
         allowed = np.divide(-excess, effect, out=np.ones_like(effect), where=is_blocking)
         step = np.minimum(needed.max(axis=0), allowed.min(axis=0))
-        points[group] += np.clip(step, 0.0, 1.0) * way
+        points[group] += np.clip(step, 0.0, 1.0) * direction
         _net_out(model, points)
 
 
@@ -374,7 +376,7 @@ def _round_to_feasible(
 ) -> Floats:
     """Round powers that are below a device's minimum to off or to that minimum."""
     _net_out(model, setpoints)
-    least = model.least[:, t]
+    min_when_on = model.least[:, t]
 
     def violation(option: Floats) -> tuple[float, float]:
         device_excess = float((model.rows[t] @ option - model.bounds[t]).max(initial=0.0))
@@ -386,10 +388,10 @@ def _round_to_feasible(
             max(terms.lower[t] - net, net - terms.upper[t], 0.0), 10
         )
 
-    for group in np.flatnonzero((setpoints > 0.0) & (setpoints < least)):
+    for group in np.flatnonzero((setpoints > 0.0) & (setpoints < min_when_on)):
         off, on = setpoints.copy(), setpoints.copy()
-        off[group], on[group] = 0.0, least[group]
-        options = (off, on) if 2.0 * setpoints[group] < least[group] else (on, off)
+        off[group], on[group] = 0.0, min_when_on[group]
+        options = (off, on) if 2.0 * setpoints[group] < min_when_on[group] else (on, off)
         setpoints = min(options, key=violation)
     _enforce_gates(model, t, setpoints)
     return setpoints

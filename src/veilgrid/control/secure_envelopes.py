@@ -1,7 +1,10 @@
-"""The positions of all operating envelopes as one secure computation, for deployments.
+"""The operating envelopes of all sites as one secure multi-party computation, for deployments.
 
-It joins the two steps that a backtest takes through an aggregator: the reserve for the errors that
-no site can control, and the search along the sites' paths. The plan has no margins of its own.
+Each site submits, as secret shares, samples of its forecast error and two piecewise linear paths of
+growing import and growing export (:mod:`veilgrid.control.envelope`). The parties reveal the safety
+margin for the errors that no site can control, and then the furthest position along the paths that
+the network allows. The plan has no margins of its own. A client is a process that submits the
+inputs of one or more sites, and a party's mailbox holds the shares that it has received.
 """
 
 from collections.abc import Mapping, Sequence
@@ -78,8 +81,8 @@ def envelope_program(query: EnvelopeQuery, mailbox: Mailbox) -> Program:
     """Return one party's program.
 
     The ``values`` of its result are the positions for import and export, (2, interval), flattened.
-    They are None unless every client counts, because a missing load would make the envelopes
-    unsafe.
+    They are None unless the inputs of all clients are accepted, because a missing load would make
+    the envelopes unsafe.
     """
 
     def program(mpc: Engine) -> Steps[dict[str, Any]]:
@@ -108,9 +111,9 @@ def envelope_program(query: EnvelopeQuery, mailbox: Mailbox) -> Program:
             start = query.error_length + direction * 2 * KNOTS * count
             paths = [part[start : start + 2 * KNOTS * count] for part in inputs]
             weights, scale = encode_weights(rows[:, buses] / query.base_mva)
-            fixed = encode_bounds(bounds, scale, len(buses))
-            steps = yield from open_furthest(mpc, paths, weights, KNOTS, fixed)
-            positions += [step / PATH_STEPS for step in steps]
+            encoded_bounds = encode_bounds(bounds, scale, len(buses))
+            grid_positions = yield from open_furthest(mpc, paths, weights, KNOTS, encoded_bounds)
+            positions += [grid_position / PATH_STEPS for grid_position in grid_positions]
         return result | {"values": positions}
 
     return program

@@ -1,8 +1,12 @@
 """The community sums of real-time control as secure computations.
 
-Sites send fixed-point vectors as secret shares. The parties agree on which inputs count, reject
-those that exceed their site's public bound, check the minimum group size, and reveal only the
-result. Within its bound, a site can distort a result by lying, as it can by misreporting its meter.
+Sites send fixed-point vectors as secret shares. The computing parties agree on which inputs have
+arrived, reject those that exceed their site's public bound, check the minimum group size, and
+reveal only the result. Within its bound, a site can distort a result by lying, as it can by
+misreporting its meter.
+
+The sites are the clients of the computation, and a party's mailbox holds the shares that it has
+received from them. :class:`~veilgrid.control.sums.Aggregator` defines the three computations.
 """
 
 from collections.abc import Callable, Mapping
@@ -37,7 +41,7 @@ class SumQuery:
     Attributes
     ----------
     kind
-        The method of :class:`~veilgrid.control.sums.Aggregator`.
+        The computation: a sum, a weighted root mean square or the furthest position on paths.
     shape
         Shape of each site's input.
     weights : (row, client, 2); bounds : (row, interval)
@@ -83,15 +87,17 @@ def encode_input(values: Floats) -> Integers:
 def program_of(query: SumQuery, mailbox: Mailbox) -> Program:
     """Return one party's program.
 
-    Its result has the ``counted`` clients, those ``rejected`` as out of range, and the ``values``,
-    which are None if the group is too small.
+    Its result has the accepted (``counted``) clients, those ``rejected`` as out of range, and the
+    ``values``, which are None if the group is too small.
     """
 
     def program(mpc: Engine) -> Steps[dict[str, Any]]:
-        names, least = list(mailbox.clients), query.min_group_size
-        vectors, rejected = yield from accept_inputs(mpc, mailbox, query.input_bounds, least)
+        names, min_group_size = list(mailbox.clients), query.min_group_size
+        vectors, rejected = yield from accept_inputs(
+            mpc, mailbox, query.input_bounds, min_group_size
+        )
         result = {"counted": list(vectors), "rejected": rejected}
-        if len(vectors) < least:
+        if len(vectors) < min_group_size:
             return result | {"values": None}
         inputs = list(vectors.values())
         if query.weights is None:
@@ -112,13 +118,13 @@ def program_of(query: SumQuery, mailbox: Mailbox) -> Program:
 def accept_inputs(
     mpc: Engine, mailbox: Mailbox, bounds: Mapping[str, int] | None, least: int
 ) -> Steps[tuple[dict[str, Shares], list[str]]]:
-    """Return the inputs that count, and the clients whose input is out of range.
+    """Return the accepted inputs, and the clients whose input is out of range.
 
     Ranges are not checked without ``bounds``, or if fewer than ``least`` inputs have arrived.
     """
     names = list(mailbox.clients)
-    chosen = yield from agree_on_submissions(mpc, mailbox, names, {})
-    vectors = {name: vector(mpc, mailbox, name, INPUT_BOUND) for name in names if name in chosen}
+    agreed = yield from agree_on_submissions(mpc, mailbox, names, {})
+    vectors = {name: vector(mpc, mailbox, name, INPUT_BOUND) for name in names if name in agreed}
     if bounds is None or len(vectors) < least:
         return vectors, []
     rejected = yield from _find_out_of_range(mpc, vectors, bounds)
@@ -180,22 +186,22 @@ def _weighted_sums(mpc: Engine, inputs: list[Shares], weights: Integers) -> Shar
 def open_furthest(
     mpc: Engine, paths: list[Shares], weights: Integers, knot_count: int, bounds: Integers
 ) -> Steps[list[int]]:
-    """Open the last step of the paths at which all weighted sums keep their bounds."""
+    """Open the furthest grid position on the paths at which all weighted sums are within bounds."""
     sums = _weighted_sums(mpc, paths, weights)
     row_count, interval_count = bounds.shape
     index = np.arange(len(sums)).reshape(row_count, knot_count, interval_count)
 
-    def fits(at: Integers, knot: Integers, part: Integers) -> Steps[Any]:
-        before, after = (sums[index[:, knot + side, at].T.ravel()] for side in (0, 1))
-        value = before * PATH_STEPS + (after - before) * np.repeat(part, row_count).tolist()
+    def fits(intervals: Integers, knot: Integers, offset: Integers) -> Steps[Any]:
+        before, after = (sums[index[:, knot + side, intervals].T.ravel()] for side in (0, 1))
+        value = before * PATH_STEPS + (after - before) * np.repeat(offset, row_count).tolist()
         exceeded = yield from mpc.is_negative(
-            (PATH_STEPS * bounds[:, at].T).ravel().tolist() - value
+            (PATH_STEPS * bounds[:, intervals].T).ravel().tolist() - value
         )
         is_within = yield from mpc.open_negative(exceeded.sum(row_count) - 1)
         return np.array(is_within, bool)
 
-    steps = yield from bisect_path(fits, knot_count, interval_count)
-    return list(steps.tolist())
+    positions = yield from bisect_path(fits, knot_count, interval_count)
+    return list(positions.tolist())
 
 
 @dataclass(frozen=True)
@@ -227,8 +233,8 @@ class SecureAggregator:
     def furthest(self, inputs: Contributions, weights: Floats, bounds: Floats) -> Floats | None:
         """See :meth:`~veilgrid.control.sums.Aggregator.furthest`."""
         encoded, scale = encode_weights(weights[:, list(self.members)])
-        fixed = encode_bounds(bounds, scale, len(self.members))
-        values = self._run("furthest", inputs, encoded, fixed)
+        encoded_bounds = encode_bounds(bounds, scale, len(self.members))
+        values = self._run("furthest", inputs, encoded, encoded_bounds)
         return None if values is None else values / PATH_STEPS
 
     def _run(

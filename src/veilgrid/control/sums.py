@@ -1,5 +1,7 @@
 """The community-wide computations that control needs, and their cleartext implementation.
 
+A site is the load and devices of one bus. Its path is a piecewise linear curve of growing import or
+export, along which its operating envelope is chosen (:mod:`veilgrid.control.envelope`).
 :mod:`veilgrid.control.secure_sums` computes the same on secret shares.
 """
 
@@ -16,10 +18,10 @@ MIN_GROUP_SIZE: Final = 3
 """No sum of fewer sites is revealed: with two, each would learn the other's input."""
 
 PATH_STEPS: Final = 64
-"""Resolution of :meth:`Aggregator.furthest` between two knots."""
+"""The number of grid positions between two knots of a path."""
 
 Contributions = Mapping[int, Floats]
-"""Each contributing site's private input, by bus index. Silent sites are absent."""
+"""Each site's private input, by bus index. Sites that sent none are absent."""
 
 
 class Aggregator(Protocol):
@@ -71,10 +73,13 @@ class ClearAggregator:
             return None
         values = _weighted_sums(inputs, weights)
 
-        def fits(at: Integers, knot: Integers, part: Integers) -> Generator[None, None, Any]:
+        def fits(
+            intervals: Integers, knot: Integers, offset: Integers
+        ) -> Generator[None, None, Any]:
             yield from ()
-            value = (PATH_STEPS - part) * values[:, knot, at] + part * values[:, knot + 1, at]
-            return (value <= PATH_STEPS * bounds[:, at]).all(axis=0)
+            before, after = values[:, knot, intervals], values[:, knot + 1, intervals]
+            value = (PATH_STEPS - offset) * before + offset * after
+            return (value <= PATH_STEPS * bounds[:, intervals]).all(axis=0)
 
         try:
             next(bisect_path(fits, values.shape[1], values.shape[2]))
@@ -88,11 +93,11 @@ def bisect_path(
     knot_count: int,
     interval_count: int,
 ) -> Generator[Any, Any, Integers]:
-    """Find the last step of a path that fits in each interval; ``-PATH_STEPS`` if none does.
+    """Find the last feasible grid position in each interval, or ``-PATH_RESOLUTION`` if none is.
 
-    ``fits(intervals, knots, parts)`` tests the point ``parts / PATH_STEPS`` beyond each knot. The
-    end of the path is tested first, because it fits in most intervals. Every answer follows from
-    the result, so the search reveals nothing else.
+    ``fits(intervals, knots, offsets)`` tests the point ``offsets / PATH_RESOLUTION`` beyond each
+    knot. The end of the path is tested first, because it is feasible in most intervals. The outcome
+    of every test follows from the result, so the search reveals nothing else.
     """
     end = (knot_count - 1) * PATH_STEPS
     low, high = np.full(interval_count, -1), np.full(interval_count, end + 1)

@@ -1,4 +1,8 @@
-"""Forecast one day from recorded tables, as a scenario folder that ``veilgrid run`` can plan."""
+"""Forecast one day from recorded tables, as a scenario folder that ``veilgrid run`` can plan.
+
+A window is the range of intervals in which a car is plugged in or an appliance may run, and a
+session is one occurrence of it.
+"""
 
 from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
@@ -74,7 +78,7 @@ def forecast_day(
     Parameters
     ----------
     scenario
-        Its tables hold the meter history.
+        A scenario, or its path, whose tables hold the meter history.
     day
         By default the day after the last whole day of readings.
     hours
@@ -86,7 +90,7 @@ def forecast_day(
     Raises
     ------
     InputError
-        The tables break rules, or the history before the day is too short.
+        The tables are invalid, or the history before the day is too short.
     """
     if hours is not None and not 0.0 < hours <= HOURS_MAX:
         raise InputError([Finding("--hours", f"is {hours:g}, but must be in (0, {HOURS_MAX}]")])
@@ -96,42 +100,42 @@ def forecast_day(
     if (first - latest).days >= HISTORY_DAYS:
         problem = f"is {first}, but the readings end on {history.last_day}"
         raise InputError([Finding("--day", problem, f"choose {latest}, or add recent readings")])
-    known, start = history.scenario.horizon.interval_count, history.start_of(first)
-    end, step = history.start_of(first + timedelta(1)), history.scenario.horizon.hours
-    sessions = expand_sessions(history.scenario, start, end + round(HOURS_MAX / step))
+    recorded_count, start = history.scenario.horizon.interval_count, history.start_of(first)
+    end, interval_hours = history.start_of(first + timedelta(1)), history.scenario.horizon.hours
+    sessions = expand_sessions(history.scenario, start, end + round(HOURS_MAX / interval_hours))
     stop = horizon_end(sessions, end, LOOK_AHEAD_HOURS)
-    stop = stop if hours is None else start + max(round(hours / step), 1)
+    stop = stop if hours is None else start + max(round(hours / interval_hours), 1)
     warnings = history.check_history(first, 1, "the day to forecast" if day is None else "--day")
     planned = _cut_with_windows(
         history.scenario, start, stop, (first - history.first_day).days, warnings
     )
 
     def pad(series: Mapping[SeriesKey, Floats]) -> dict[SeriesKey, Floats]:
-        missing = np.full(max(stop - known, 0), np.nan)
+        missing = np.full(max(stop - recorded_count, 0), np.nan)
         return {key: np.append(values, missing) for key, values in series.items()}
 
     readings = pad(measured_series(history.scenario))
     recorded = with_series(extend(history.scenario, stop), readings)
-    outlook = forecast_scenario(
+    forecast = forecast_scenario(
         recorded,
         start,
         stop,
         horizon=planned,
         external=pad(history.external),
-        prices_until=known,
+        prices_until=recorded_count,
     )
-    if stop > known:
-        since = f"{recorded.horizon.local_time(max(known, start)):%Y-%m-%d %H:%M}"
+    if stop > recorded_count:
+        since = f"{recorded.horizon.local_time(max(recorded_count, start)):%Y-%m-%d %H:%M}"
         problem = f"has no prices from {since} on; they are estimated from earlier days"
         warnings.append(Finding("the tariff", problem, "forecast again once they are published"))
-    expected, relaxed = relax_unreachable(outlook.scenario)
+    expected, relaxed = relax_unreachable(forecast.scenario)
     warnings += [
         Finding(f"device {name}", "cannot reach its target, which was lowered") for name in relaxed
     ]
     expected = replace(expected, name=f"{expected.name}-{first}")
     return DayForecast(
         day=first,
-        outlook=replace(outlook, scenario=expected),
+        outlook=replace(forecast, scenario=expected),
         warnings=(*history.scenario.remarks, *warnings),
     )
 
@@ -151,12 +155,12 @@ def _cut_with_windows(
     )
     scenario = cut(extend(replace(recorded, devices=always_open), stop), start, stop)
     sliced: tuple[Any, ...] = scenario.devices
-    repeats, devices, left_out = has_daily_windows(recorded), [], []
+    are_all_daily, devices, left_out = has_daily_windows(recorded), [], []
     for original, device in zip(originals, sliced, strict=True):
         if not has_window(device):
             devices.append(device)
             continue
-        is_daily = original.window_daily or repeats
+        is_daily = original.window_daily or are_all_daily
         begin, end = (
             recorded.horizon.days_later(interval, day if is_daily else 0) - start
             for interval in (original.window_start, original.window_end)

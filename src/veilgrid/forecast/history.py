@@ -30,7 +30,7 @@ class History:
     Attributes
     ----------
     scenario
-        Its measured series hold NaN in gaps.
+        The scenario over all days. Its measured series hold NaN in gaps.
     external
         Forecasts from other sources along the same time axis.
     files
@@ -92,7 +92,7 @@ class History:
         return warnings
 
     def gaps(self, start: int, stop: int) -> dict[str, NDArray[np.bool_]]:
-        """Return, for each table with gaps, the intervals in which one of its columns has none."""
+        """Return, for each table with gaps, the intervals in which a column has no reading."""
         columns: dict[str, list[str]] = {}
         files: dict[str, dict[str, None]] = {}
         masks: dict[str, NDArray[np.bool_]] = {}
@@ -134,7 +134,7 @@ def parse_date(value: str | date, option: str) -> date:
     Raises
     ------
     InputError
-        If it is none.
+        If the value is not a date.
     """
     try:
         return date.fromisoformat(value if isinstance(value, str) else value.isoformat()[:10])
@@ -154,7 +154,7 @@ def open_history(
     Raises
     ------
     ScenarioError
-        With every broken rule.
+        If the scenario is invalid. All validation errors are listed.
     """
     if isinstance(source, Scenario):
         recording = Recording(scenario=source)
@@ -168,7 +168,9 @@ def open_history(
     series = measured_series(scenario)
     if forecasts is not None:
         external = read_forecast_tables(_read_files(Path(forecasts)), scenario, series, notes)
-        warnings = [replace(note, where=f"--forecasts {note.where}") for note in notes.remarks]
+        warnings = [
+            replace(warning, where=f"--forecasts {warning.where}") for warning in notes.remarks
+        ]
         scenario = replace(scenario, remarks=(*scenario.remarks, *warnings))
     gaps = {key: mask for key, mask in recording.gaps.items() if key in series}
     for (table, bus), mask in list(gaps.items()):

@@ -1,6 +1,6 @@
 """Replace the measured series of a scenario by forecasts that use only its past.
 
-Each series is forecast from its own history, so a member gets the same result from
+Each series is forecast from its own history, so a member of the community gets the same result from
 ``scenario.own_part(...)`` as a backtest gets from the whole scenario.
 """
 
@@ -37,7 +37,7 @@ class Outlook:
     Attributes
     ----------
     scenario
-        Holds the expected values.
+        The scenario with the expected values.
     series
         The forecast of each measured series, in MW or Mvar.
     load_errors, reactive_errors, generation_errors : (bus, sample, interval), per-unit
@@ -98,8 +98,8 @@ def forecast_scenario(
     Parameters
     ----------
     recorded
-        Holds the history, with NaN in gaps. Its time axis reaches at least to ``stop``, but no
-        measured value from ``start`` on is read.
+        The scenario that holds the history, with NaN in gaps. Its time axis reaches at least to
+        ``stop``, but no measured value from ``start`` on is read.
     start, stop
         Interval numbers.
     horizon
@@ -126,13 +126,15 @@ def forecast_scenario(
     scenario = with_series(horizon or cut(recorded, start, stop), means)
     if prices_until is not None and prices_until < stop:
         since = max(min(start, prices_until) - HISTORY_DAYS * per_day, 0)
-        clock = Calendar.of(recorded.horizon, since, stop)
+        price_calendar = Calendar.of(recorded.horizon, since, stop)
 
         def estimate(source: Any, target: Any) -> Any:
             prices = {
-                name: estimate_prices(known[since:prices_until], clock)[start - since :]
+                name: estimate_prices(recorded_prices[since:prices_until], price_calendar)[
+                    start - since :
+                ]
                 for name in _PRICES
-                if (known := getattr(source, name, None)) is not None
+                if (recorded_prices := getattr(source, name, None)) is not None
             }
             return replace(target, **prices)
 

@@ -1,8 +1,9 @@
 """Forecast one time series from the same time of day on recent days.
 
 The forecast is a weighted mean of those days. Their deviations from it are kept as error samples,
-one for each past day. All sites number the samples alike (yesterday first), so a sum of samples
-over sites preserves the correlation between them, such as a cloudy day that all PV plants share.
+one for each past day. All sites number the samples in the same way (yesterday first), so a sum of
+samples over sites preserves the correlation between them, such as a cloudy day that all PV plants
+share.
 """
 
 from dataclasses import dataclass, field
@@ -90,15 +91,15 @@ def forecast_series(
     history : (past interval,)
         Readings up to the start of the forecast; NaN marks a gap.
     calendar
-        Covers the history and the intervals to forecast.
+        The local time of the history and of the intervals to forecast.
     follows_clock
         True for loads, which follow daylight saving time and weekends; False for the weather.
     external : (past and future interval,)
         A forecast from another source, NaN where there is none. It replaces the mean. Where it
         also covers a past day, its error on that day replaces the error sample.
     """
-    known, future = len(history), np.arange(len(history), len(calendar.offset))
-    past = _same_time_on_past_days(known, calendar, follows_clock)
+    history_length, future = len(history), np.arange(len(history), len(calendar.offset))
+    past = _same_time_on_past_days(history_length, calendar, follows_clock)
     samples = _take(history, past)
     weights = 0.5 ** (np.arange(HISTORY_DAYS)[:, np.newaxis] / HALF_LIFE_DAYS) * ~np.isnan(samples)
     if follows_clock:
@@ -112,11 +113,11 @@ def forecast_series(
         mean = np.interp(future, future[total > 0], weighted[total > 0] / total[total > 0])
     errors = samples - mean
     if external is not None:
-        is_given = ~np.isnan(external[known:])
-        own_errors = samples - _take(external[:known], past)
-        is_scored = is_given & ((~np.isnan(own_errors)).sum(axis=0) >= 2)
-        errors = np.where(is_scored, own_errors, errors)
-        mean = np.where(is_given, external[known:], mean)
+        is_given = ~np.isnan(external[history_length:])
+        external_errors = samples - _take(external[:history_length], past)
+        has_external_errors = is_given & ((~np.isnan(external_errors)).sum(axis=0) >= 2)
+        errors = np.where(has_external_errors, external_errors, errors)
+        mean = np.where(is_given, external[history_length:], mean)
     return Forecast(mean, _fill_missing_samples(errors))
 
 
@@ -127,12 +128,12 @@ def estimate_prices(published: Floats, calendar: Calendar) -> Floats:
     (working day or weekend), or on the latest day if there is none. This is exact for time-of-use
     tariffs.
     """
-    known = len(published)
-    past = _same_time_on_past_days(known, calendar, follows_clock=True)
-    is_similar = calendar.is_weekend[np.maximum(past, 0)] == calendar.is_weekend[known:]
+    history_length = len(published)
+    past = _same_time_on_past_days(history_length, calendar, follows_clock=True)
+    is_similar = calendar.is_weekend[np.maximum(past, 0)] == calendar.is_weekend[history_length:]
     day = np.argmax((past >= 0) * (1 + is_similar), axis=0)
     source = past[day, np.arange(past.shape[1])]
-    return np.concatenate([published, published[np.where(source < 0, known - 1, source)]])
+    return np.concatenate([published, published[np.where(source < 0, history_length - 1, source)]])
 
 
 def _same_time_on_past_days(known: int, calendar: Calendar, follows_clock: bool) -> Integers:

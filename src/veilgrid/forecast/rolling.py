@@ -1,7 +1,8 @@
 """Cut planning horizons out of a scenario of many days, and carry device states between them.
 
-A device with a window (a car, a flexible load) becomes one *session* for each day. A session may
-cross midnight; the next horizon then continues it with the energy that is still missing.
+A device that runs only within a time window (a car, a flexible load) becomes one *session* for each
+day. A session may cross midnight; the next horizon then continues it with the energy that is still
+missing.
 """
 
 import math
@@ -11,6 +12,7 @@ from typing import Any, Final, TypeVar
 
 import numpy as np
 
+from veilgrid.grid.devices import Device
 from veilgrid.grid.horizon import Horizon
 from veilgrid.grid.network import Integers
 from veilgrid.scenario.scenario import Scenario
@@ -35,7 +37,7 @@ def has_window(device: object) -> bool:
 
 
 def has_daily_windows(scenario: Scenario) -> bool:
-    """Return whether windows that are not marked as daily describe a typical day all the same.
+    """Return whether windows that are not marked as daily nevertheless repeat every day.
 
     They do if all of them begin on the first day of the tables.
     """
@@ -53,7 +55,7 @@ def has_daily_windows(scenario: Scenario) -> bool:
 
 def expand_sessions(scenario: Scenario, start: int, stop: int) -> Scenario:
     """Replace each device with a window by its sessions between ``start`` and ``stop``."""
-    horizon, repeats = scenario.horizon, has_daily_windows(scenario)
+    horizon, are_all_daily = scenario.horizon, has_daily_windows(scenario)
     per_day = 1440 // horizon.interval_minutes
     days = range(max(start // per_day - 1, 0), stop // per_day + 2)
     devices: list[Any] = []
@@ -64,7 +66,7 @@ def expand_sessions(scenario: Scenario, start: int, stop: int) -> Scenario:
         original: Any = device
         is_daily = getattr(device, "window_daily", False)
         original = replace(original, window_daily=False) if is_daily else original
-        for day in days if is_daily or repeats else range(1):
+        for day in days if is_daily or are_all_daily else range(1):
             begin = horizon.days_later(original.window_start, day)
             end = horizon.days_later(original.window_end, day)
             if start <= begin < end <= stop:
@@ -92,7 +94,7 @@ def cut(
     Parameters
     ----------
     scenario
-        Its sessions that end after ``stop`` are left out.
+        The scenario of many days. Its sessions that end after ``stop`` are left out.
     start, stop
         Interval numbers.
     energy_mwh
@@ -133,15 +135,15 @@ def cut(
 
 def extend(scenario: Scenario, count: int) -> Scenario:
     """Lengthen the time axis to ``count`` intervals by repeating the last value of each series."""
-    known = scenario.horizon.interval_count
-    if count <= known:
+    current_count = scenario.horizon.interval_count
+    if count <= current_count:
         return scenario
-    index = np.minimum(np.arange(count), known - 1)
+    index = np.minimum(np.arange(count), current_count - 1)
     return replace(
-        _select(scenario, known, index),
+        _select(scenario, current_count, index),
         horizon=replace(scenario.horizon, interval_count=count),
-        devices=tuple(_select(device, known, index) for device in scenario.devices),
-        contracts=tuple(_select(contract, known, index) for contract in scenario.contracts),
+        devices=tuple(_select(device, current_count, index) for device in scenario.devices),
+        contracts=tuple(_select(contract, current_count, index) for contract in scenario.contracts),
     )
 
 
@@ -153,12 +155,16 @@ def relax_unreachable(scenario: Scenario) -> tuple[Scenario, list[str]]:
     """
     devices, relaxed = [], []
     for device in scenario.devices:
-        if next(device.unmet(scenario.horizon), None) is None:
+        if _can_meet_targets(device, scenario.horizon):
             devices.append(device)
             continue
         relaxed.append(device_name(device.name))
         devices.append(_lower_targets(device, scenario.horizon))
     return replace(scenario, devices=tuple(devices)), relaxed
+
+
+def _can_meet_targets(device: Device, horizon: Horizon) -> bool:
+    return next(device.unmet(horizon), None) is None
 
 
 def _lower_targets(device: Any, horizon: Horizon) -> Any:
@@ -171,10 +177,10 @@ def _lower_targets(device: Any, horizon: Horizon) -> Any:
         target, low, high = getattr(device, name), 0.0, 1.0
         for _ in range(30):
             middle = (low + high) / 2.0
-            is_met = next(replace(device, **{name: target * middle}).unmet(horizon), None) is None
+            is_met = _can_meet_targets(replace(device, **{name: target * middle}), horizon)
             low, high = (middle, high) if is_met else (low, middle)
         device = replace(device, **{name: target * low})
-        if next(device.unmet(horizon), None) is None:
+        if _can_meet_targets(device, horizon):
             break
     return device
 

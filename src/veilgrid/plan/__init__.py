@@ -1,1 +1,1 @@
-"""One day from bids to payments: schemes, checks and settlement."""
+"""Day-ahead planning: coordination schemes, checks of the plan, and settlement."""

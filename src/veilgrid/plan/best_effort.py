@@ -99,7 +99,8 @@ def plan_best_effort(day: Day | Scenario, scheme: str = "exchange", **options: A
     ----------
     day, scheme, options
         As for :func:`veilgrid.plan.pipeline.plan_day`. The shortfalls are determined from all
-        sites' data by one central plan; only the remainder is planned under the scheme.
+        sites' data by one central plan; only the remainder is planned by the coordination
+        ``scheme``.
     """
     day = day.day() if isinstance(day, Scenario) else day
     relaxed_sites = [_relax_site(day, site) for site in day.sites]
@@ -108,14 +109,14 @@ def plan_best_effort(day: Day | Scenario, scheme: str = "exchange", **options: A
     )
     if not central_plan.outcome.setpoints:
         return BestEffort(plan=plan_day(day, scheme, **options), lacking=())
-    missed = [
+    slacks = [
         relaxed.slacks(x)
         for relaxed, x in zip(relaxed_sites, central_plan.outcome.setpoints, strict=True)
     ]
-    for share in MARGINS:
+    for margin in MARGINS:
         reductions = [
-            relaxed.add_margin(amounts, share)
-            for relaxed, amounts in zip(relaxed_sites, missed, strict=True)
+            relaxed.add_margin(amounts, margin)
+            for relaxed, amounts in zip(relaxed_sites, slacks, strict=True)
         ]
         sites = tuple(
             relaxed.reduce_demands(amounts)
@@ -183,10 +184,10 @@ class _RelaxedSite:
             if site.row_upper[demand.row] == site.row_lower[demand.row]:
                 row_upper[demand.row] = row_lower[demand.row]
         unserved = missed[len(self.demands) :]
-        metered = _row_slices(site).get(("contract", "net demand"))
-        if metered is not None:
-            row_lower[metered] -= unserved
-            row_upper[metered] -= unserved
+        meter_rows = _row_slices(site).get(("contract", "net demand"))
+        if meter_rows is not None:
+            row_lower[meter_rows] -= unserved
+            row_upper[meter_rows] -= unserved
         return replace(
             site,
             lower=lower,
@@ -200,18 +201,22 @@ class _RelaxedSite:
     def shortfalls(self, missed: Floats, day: Day) -> Iterator[Shortfall]:
         """Describe the slacks, merging consecutive intervals into one shortfall."""
         base, hours, name = day.network.base_mva, day.horizon.hours, str(self.original.name)
-        parts: list[tuple[str | None, str, float, int, int]] = []
+        entries: list[tuple[str | None, str, float, int, int]] = []
         for demand, amount in zip(self.demands, missed, strict=False):
-            parts.append((demand.device, demand.what, amount * base, demand.first, demand.last))
+            entries.append((demand.device, demand.what, amount * base, demand.first, demand.last))
         for interval, power in enumerate(missed[len(self.demands) :]):
-            parts.append((None, "load", power * base * hours, interval, interval))
+            entries.append((None, "load", power * base * hours, interval, interval))
         merged: list[Shortfall] = []
-        for device, kind, mwh, first, last in parts:
+        for device, kind, mwh, first, last in entries:
             if mwh <= TOLERANCE_MWH:
                 continue
-            before = merged[-1] if merged else None
-            if before and (before.device, before.what, before.last + 1) == (device, kind, first):
-                merged[-1] = replace(before, mwh=before.mwh + mwh, last=last)
+            previous = merged[-1] if merged else None
+            if previous and (previous.device, previous.what, previous.last + 1) == (
+                device,
+                kind,
+                first,
+            ):
+                merged[-1] = replace(previous, mwh=previous.mwh + mwh, last=last)
                 continue
             merged.append(
                 Shortfall(
@@ -231,46 +236,46 @@ def _relax_site(day: Day, site: Site) -> _RelaxedSite:
     """Add slack variables for a site's demands and load, with penalties above all prices."""
     count, height, width = site.interval_count, site.matrix.shape[0], len(site.linear)
     demands = tuple(_find_demands(site))
-    added = len(demands) + count
-    highest = max(
+    slack_count = len(demands) + count
+    highest_price = max(
         *(float(np.abs(prices).max()) for prices in (day.buy, day.sell)),
         *(float(np.abs(other.linear).max(initial=0.0)) for other in day.sites),
     )
-    parts = [(0, 0, site.matrix)]
+    submatrices = [(0, 0, site.matrix)]
     if demands:
         entries = (
             [demand.sign for demand in demands],
-            ([w.row for w in demands], range(len(demands))),
+            ([demand.row for demand in demands], range(len(demands))),
         )
         shape = (height, len(demands))
-        parts.append((0, width, sparse.coo_matrix(entries, shape=shape)))
+        submatrices.append((0, width, sparse.coo_matrix(entries, shape=shape)))
     unserved = sparse.identity(count, format="csr")
-    metered, lower = _row_slices(site).get(("contract", "net demand")), site.lower.copy()
-    if metered is not None:
-        parts.append((metered.start, width + len(demands), unserved))
+    meter_rows, lower = _row_slices(site).get(("contract", "net demand")), site.lower.copy()
+    if meter_rows is not None:
+        submatrices.append((meter_rows.start, width + len(demands), unserved))
         # The metered power was fixed where there is only load; now it may be lower.
         lower[len(site.spans) * count :] = 0.0
-    nothing = sparse.csr_matrix((count, len(demands)))
+    zeros = sparse.csr_matrix((count, len(demands)))
     reactive = sparse.diags(_reactive_share(site))
-    soft = replace(
+    relaxed = replace(
         site,
-        quadratic=np.append(site.quadratic, np.zeros(added)),
+        quadratic=np.append(site.quadratic, np.zeros(slack_count)),
         linear=np.concatenate(
             [
                 site.linear,
-                np.full(len(demands), DEMAND_PENALTY * highest / day.horizon.hours),
-                np.full(count, LOAD_PENALTY * highest),
+                np.full(len(demands), DEMAND_PENALTY * highest_price / day.horizon.hours),
+                np.full(count, LOAD_PENALTY * highest_price),
             ]
         ),
-        lower=np.append(lower, np.zeros(added)),
+        lower=np.append(lower, np.zeros(slack_count)),
         upper=np.concatenate([site.upper, [demand.limit for demand in demands], site.load_p]),
-        matrix=assemble_blocks(parts, (height, width + added)).tocsc(),
-        inject_p=sparse.csr_matrix(sparse.hstack([site.inject_p, nothing, unserved])),
-        inject_q=sparse.csr_matrix(sparse.hstack([site.inject_q, nothing, reactive])),
-        uncontrolled=np.append(site.uncontrolled, np.zeros(added)),
-        least=np.append(site.least, np.zeros(added)) if len(site.least) else site.least,
+        matrix=assemble_blocks(submatrices, (height, width + slack_count)).tocsc(),
+        inject_p=sparse.csr_matrix(sparse.hstack([site.inject_p, zeros, unserved])),
+        inject_q=sparse.csr_matrix(sparse.hstack([site.inject_q, zeros, reactive])),
+        uncontrolled=np.append(site.uncontrolled, np.zeros(slack_count)),
+        least=np.append(site.least, np.zeros(slack_count)) if len(site.least) else site.least,
     )
-    return _RelaxedSite(site, soft, demands)
+    return _RelaxedSite(site, relaxed, demands)
 
 
 def _row_slices(site: Site) -> dict[tuple[str, str], slice]:

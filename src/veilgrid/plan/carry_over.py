@@ -1,4 +1,8 @@
-"""Carry stored energy and the peak reached from one planned day to the next."""
+"""Carry stored energy and the peak reached from one planned day to the next.
+
+The peak is a site's highest import in the month, on which its demand charge is paid. Each carried
+value is reported by a warning, which is added to the scenario's ``remarks``.
+"""
 
 from collections.abc import Mapping
 from dataclasses import dataclass, replace
@@ -88,28 +92,34 @@ class DayEnd:
         return cls(scenario.name, _month(scenario), stored_at_end(devices), peaks)
 
     def continued_by(self, scenario: Scenario, *, is_energy_kept: bool = False) -> Scenario:
-        """Return the next day, starting from this state, with a warning on the carried values."""
+        """Return the next day, starting from this state, with a warning on the carried values.
+
+        With ``is_energy_kept``, the day keeps the initial energies of its own files.
+        """
         if not is_energy_kept:
             scenario = start_after_day(scenario, self.stored, self.name)
-        higher = {
+        higher_peaks = {
             str(contract.bus): self.peaks[contract.bus]
             for contract in scenario.contracts
             if self.peaks.get(contract.bus, 0.0) > contract.peak_reached_mw
         }
-        if not higher:
+        if not higher_peaks:
             return scenario
         contracts, problem = scenario.contracts, "is that of the files, as a new month begins"
         if _month(scenario) == self.month:
             contracts = tuple(
                 replace(
-                    contract, peak_reached_mw=higher.get(contract.bus, contract.peak_reached_mw)
+                    contract,
+                    peak_reached_mw=higher_peaks.get(contract.bus, contract.peak_reached_mw),
                 )
                 for contract in contracts
             )
-            peaks = format_names(f"{bus} {format_power(peak)}" for bus, peak in higher.items())
+            peaks = format_names(
+                f"{bus} {format_power(peak)}" for bus, peak in higher_peaks.items()
+            )
             problem = f"is carried over from {self.name} and not charged again: {peaks}"
-        remarks = (*scenario.remarks, Finding("peak reached", problem))
-        return replace(scenario, contracts=contracts, remarks=remarks)
+        warnings = (*scenario.remarks, Finding("peak reached", problem))
+        return replace(scenario, contracts=contracts, remarks=warnings)
 
 
 def _month(scenario: Scenario) -> str:
@@ -117,11 +127,11 @@ def _month(scenario: Scenario) -> str:
 
 
 def start_after_day(scenario: Scenario, stored: Mapping[str, float], before: str) -> Scenario:
-    """Return a day that starts with the final energy of the day ``before``, with a warning."""
+    """Return a day that starts with the final energy of the previous day, with a warning."""
     if not stored and any(hasattr(device, _INITIAL) for device in scenario.devices):
         problem = f"is that of the files: {before} ended without a plan"
-        remarks = (*scenario.remarks, Finding("stored energy", problem))
-        return replace(scenario, remarks=remarks)
+        warnings = (*scenario.remarks, Finding("stored energy", problem))
+        return replace(scenario, remarks=warnings)
     return begun_with(scenario, stored, f"{before} ended with", f"{KEEP_OPTION} keeps those")
 
 
@@ -141,33 +151,33 @@ def begun_with(
         using it.
     """
     devices: list[Device] = []
-    remarks: list[Finding] = []
+    warnings: list[Finding] = []
     carried: list[tuple[float, float]] = []
     for device in scenario.devices:
-        chosen = device
+        updated = device
         if device.name in stored and getattr(device, "window_end", None) is not None:
             problem = f"is a car: it arrives with the energy of its files, not that {source}"
-            remarks.append(Finding(device.name, problem))
+            warnings.append(Finding(device.name, problem))
         elif device.name in stored and hasattr(device, _INITIAL):
             initial, capacity = getattr(device, _INITIAL), getattr(device, "energy_max_mwh", 0.0)
             energy = round(min(max(stored[device.name], 0.0), capacity), 9)
-            chosen = replace(device, **{_INITIAL: energy})  # type: ignore[type-var]
-            rules = chain(chosen.findings(scenario.horizon), chosen.unmet(scenario.horizon))
-            broken = next(rules, None)
-            if broken is not None:
+            updated = replace(device, **{_INITIAL: energy})  # type: ignore[type-var]
+            errors = chain(updated.findings(scenario.horizon), updated.unmet(scenario.horizon))
+            error = next(errors, None)
+            if error is not None:
                 problem = (
                     f"begins with the {initial:g} MWh of its files, not with the {energy:g} MWh "
                 )
-                problem += f"that {source}: {broken.where} {broken.problem}"
-                remarks.append(Finding(device.name, problem))
-                chosen = device
+                problem += f"that {source}: {error.where} {error.problem}"
+                warnings.append(Finding(device.name, problem))
+                updated = device
             else:
                 carried.append((energy, initial))
-        devices.append(chosen)
+        devices.append(updated)
     if carried:
-        now, files = (sum(energies) * 1000.0 for energies in zip(*carried, strict=True))
+        carried_kwh, file_kwh = (sum(energies) * 1000.0 for energies in zip(*carried, strict=True))
         subject = "1 device begins" if len(carried) == 1 else f"{len(carried)} devices begin"
-        problem = f"{subject} with the {now:,.4g} kWh that {source}, not with the "
-        problem += f"{files:,.4g} kWh of the files"
-        remarks.append(Finding("stored energy", problem, advice))
-    return replace(scenario, devices=tuple(devices), remarks=(*scenario.remarks, *remarks))
+        problem = f"{subject} with the {carried_kwh:,.4g} kWh that {source}, not with the "
+        problem += f"{file_kwh:,.4g} kWh of the files"
+        warnings.append(Finding("stored energy", problem, advice))
+    return replace(scenario, devices=tuple(devices), remarks=(*scenario.remarks, *warnings))

@@ -1,4 +1,9 @@
-"""A planned day with all its checks."""
+"""A planned day with all its checks.
+
+A scheme is the method by which the sites (the loads and devices of each bus) are coordinated; see
+:mod:`veilgrid.plan.schemes`. In names, ``alone`` is the stand-alone baseline, in which each site
+optimises for itself at the tariff.
+"""
 
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any
@@ -28,9 +33,9 @@ class Replan:
     Attributes
     ----------
     margin_pu
-        The widest voltage margin that it kept.
+        The widest voltage margin of its limits.
     rating_share
-        The smallest share of any rating that it was allowed to use.
+        The smallest fraction of any branch rating that it was allowed to use.
     cost : currency
         The cost of the rejected plan.
     iteration_count
@@ -52,14 +57,17 @@ class DayPlan:
 
     Attributes
     ----------
+    outcome
+        The solver's status, set-points and prices.
     certificate, ac_check, settlement
-        ``None`` where there is no plan.
+        The optimality certificate (a duality gap), the AC power flow check and the payments. They
+        are ``None`` if there is no plan.
     alone
         The stand-alone baseline: each site plans for itself.
     is_alone_in_network
-        Whether that baseline keeps the network's limits.
+        Whether that baseline respects the network's limits.
     limits
-        The limits of the linear network model that the plan keeps.
+        The limits of the linear network model that the plan satisfies.
     replans
         Earlier plans that failed the AC power flow.
     ledger
@@ -81,19 +89,19 @@ class DayPlan:
 
     @property
     def margin_pu(self) -> float:
-        """Widest voltage margin that the plan keeps anywhere, per-unit."""
+        """The widest voltage margin of the plan's limits, in per-unit."""
         return margin_pu(self.day.network, self.limits)
 
     @property
     def obstacles(self) -> tuple[Obstacle, ...]:
-        """Limits that no plan can meet, worst first; empty unless the day is infeasible."""
+        """The limits that make the day infeasible, worst first; empty if it is feasible."""
         return obstacles(self.day, self.limits, self.outcome)
 
     @property
     def iteration_count_total(self) -> int:
         """The iterations of this plan and of all rejected plans before it."""
-        refused = sum(replan.iteration_count for replan in self.replans)
-        return refused + self.outcome.iteration_count
+        rejected_iterations = sum(replan.iteration_count for replan in self.replans)
+        return rejected_iterations + self.outcome.iteration_count
 
     @property
     def cost(self) -> float | None:
@@ -107,7 +115,7 @@ class DayPlan:
 
     @property
     def is_as_wanted(self) -> bool:
-        """True if the run converged, is certified and passes the AC power flow."""
+        """True on success: the run converged, is certified optimal and passes the AC check."""
         return (
             self.outcome.status is RunStatus.CONVERGED
             and self.certificate is not None
@@ -138,7 +146,7 @@ class DayPlan:
         return phase_voltage_table(self.day, self.outcome.setpoints)
 
     def plot(self, picture: str = "dispatch") -> Any:
-        """Return a chart of the report as a plotly figure.
+        """Return a chart of the report as a plotly figure; ``picture`` is the chart's name.
 
         Raises
         ------
@@ -154,7 +162,8 @@ class DayPlan:
 def plan_cost(scheme: str, day: Day, outcome: Coordination) -> float:
     """Return the cost of set-points under a scheme, in the scenario's currency.
 
-    Without joint planning, each site pays for its own exchange at the tariff; nothing is netted.
+    Without joint planning, each site pays the tariff for its own import and export; nothing is
+    netted.
     """
     if is_joint(scheme):
         return day.cost(outcome.setpoints)

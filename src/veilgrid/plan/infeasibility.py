@@ -57,17 +57,17 @@ def obstacles(day: Day, limits: Limits, outcome: Coordination) -> tuple[Obstacle
     day, limits
         The day and the limits within which it was planned.
     outcome
-        The result of coordination; only an infeasible one has obstacles.
+        The result of coordination; only an infeasible one has violations.
     """
     worst: dict[tuple[str, str, int], Obstacle] = {}
-    for number, interval, amount in outcome.violations:
-        obstacle = _obstacle(day, limits, number, interval, amount)
-        key = (obstacle.limit, obstacle.bus, obstacle.interval)
+    for row, interval, amount in outcome.violations:
+        violation = _obstacle(day, limits, row, interval, amount)
+        key = (violation.limit, violation.bus, violation.interval)
         # A rating is a polygon, whose most violated side gives the violation.
-        if key not in worst or obstacle.short_by > worst[key].short_by:
-            worst[key] = obstacle
+        if key not in worst or violation.short_by > worst[key].short_by:
+            worst[key] = violation
     return tuple(
-        sorted(worst.values(), key=lambda obstacle: (obstacle.unit != "pu", -obstacle.short_by))
+        sorted(worst.values(), key=lambda violation: (violation.unit != "pu", -violation.short_by))
     )
 
 
@@ -79,15 +79,15 @@ def _obstacle(day: Day, limits: Limits, number: int, interval: int, amount: floa
         return Obstacle(limit=kind, bus=name, interval=interval, short_by=short_by)
     sign = 1.0 if kind == "voltage_min" else -1.0
     squared = limits.squared_min if kind == "voltage_min" else limits.squared_max
-    edge = float(squared or 0.0) + sign * limits.narrowing(number, interval)
-    reached = math.sqrt(max(edge - sign * amount, 0.0))
+    bound = float(squared or 0.0) + sign * limits.narrowing(number, interval)
+    reached = math.sqrt(max(bound - sign * amount, 0.0))
     nominal = float(day.network.tree.base_pu[bus])
-    edge, reached = nominal * math.sqrt(edge), nominal * reached
+    bound, reached = nominal * math.sqrt(bound), nominal * reached
     return Obstacle(
         limit=kind,
         bus=name,
         interval=interval,
-        short_by=abs(edge - reached),
-        limit_pu=edge,
+        short_by=abs(bound - reached),
+        limit_pu=bound,
         reached_pu=reached,
     )

@@ -1,10 +1,10 @@
 """Make the integer decisions of devices between convex coordination runs.
 
-Every scheme coordinates the convex relaxation of a day. Where the result violates a device's
-integer constraints, the affected sites decide one after another. Each solves its own mixed-integer
-program against the substation's tariff and the remaining network capacity, with the other sites'
-plans fixed. If the resulting cost is not close to the lower bound from the first prices, the day is
-coordinated again with these decisions fixed, from a warm start.
+Every scheme (coordination method) solves the convex relaxation of a day's dispatch problem. Where
+the result violates a device's integer constraints, the affected sites decide one after another.
+Each solves its own mixed-integer program against the substation's tariff and the remaining network
+capacity, with the other sites' plans fixed. If the resulting cost is not close to the lower bound
+from the first prices, the day is coordinated again with these decisions fixed, from a warm start.
 """
 
 from collections.abc import Callable, Sequence
@@ -47,7 +47,7 @@ RUN_COUNT_MAX: Final = 3
 """The maximum number of coordination runs for one day."""
 
 GAIN_MIN: Final = 1e-5
-"""The fraction of the turnover that another sweep or run has to save."""
+"""The saving, relative to the scale of the day's costs, that justifies another sweep or run."""
 
 Run = Callable[[Day, object], Coordination]
 """Coordinates a day from a warm start."""
@@ -79,9 +79,9 @@ class Choosing(StrEnum):
     TOGETHER = "together"
     """After a run, by an operator who sees all sites and solves small problems jointly."""
     BEFORE = "before"
-    """Like ``TOGETHER``, but before the run, whose plan is final because others verify it."""
+    """By such an operator, but before the run, whose plan is final because others verify it."""
     BIDDING = "bidding"
-    """Independently before bidding, so that nobody else learns a site's devices."""
+    """By each site on its own before the run, so that nobody else learns a site's devices."""
     ALONE = "alone"
     """Independently, because there is no joint plan."""
 
@@ -99,7 +99,7 @@ def coordinated(
     Parameters
     ----------
     run
-        Coordinates the convex part.
+        The solver of the convex relaxation.
     day, limits
         The day and the network's limits.
     start
@@ -145,10 +145,10 @@ def _prefer_cheaper_standalone(
     """Use the stand-alone set-points if they are cheaper in total and violate no limit."""
     if not _is_usable(outcome):
         return outcome
-    before, other = (_Plan.of(day, limits, list(x)) for x in (outcome.setpoints, alone))
-    least = before.cost - NEGLIGIBLE * turnover(day, before.cost)
-    is_better = other.rank < (before.is_exceeding, least)
-    return replace(outcome, setpoints=other.setpoints) if is_better else outcome
+    joint, separate = (_Plan.of(day, limits, list(x)) for x in (outcome.setpoints, alone))
+    cost_to_beat = joint.cost - NEGLIGIBLE * turnover(day, joint.cost)
+    is_better = separate.rank < (joint.is_exceeding, cost_to_beat)
+    return replace(outcome, setpoints=separate.setpoints) if is_better else outcome
 
 
 def _alternate_runs_and_decisions(
@@ -173,29 +173,29 @@ def _alternate_runs_and_decisions(
         outcome = run(fix_day_decisions(day, result.setpoints, result.price_p), outcome.warm)
         if not _is_usable(outcome):
             break
-        other = _decide_all(day, limits, outcome.setpoints, is_central=is_central)
-        other = other or _Plan.of(day, limits, outcome.setpoints)
-        if other.rank >= best.rank:
+        candidate = _decide_all(day, limits, outcome.setpoints, is_central=is_central)
+        candidate = candidate or _Plan.of(day, limits, outcome.setpoints)
+        if candidate.rank >= best.rank:
             break
-        gain, history = best.cost - other.cost, result.history + outcome.history
+        improvement, history = best.cost - candidate.cost, result.history + outcome.history
         result = replace(
             outcome,
-            setpoints=other.setpoints,
+            setpoints=candidate.setpoints,
             history=history,
             message_count=result.message_count + outcome.message_count,
             byte_count=result.byte_count + outcome.byte_count,
         )
-        is_enough = not best.is_exceeding and gain <= GAIN_MIN * turnover(day, best.cost)
-        best = other
-        if is_enough:
+        has_converged = not best.is_exceeding and improvement <= GAIN_MIN * turnover(day, best.cost)
+        best = candidate
+        if has_converged:
             break
     return result
 
 
 def _is_usable(outcome: Coordination) -> bool:
     """Return whether there is a plan; one at the iteration limit may still be certified."""
-    is_ended = outcome.status in (RunStatus.CONVERGED, RunStatus.ITERATION_LIMIT)
-    return is_ended and bool(outcome.setpoints)
+    has_finished = outcome.status in (RunStatus.CONVERGED, RunStatus.ITERATION_LIMIT)
+    return has_finished and bool(outcome.setpoints)
 
 
 def _decide_all(
@@ -204,19 +204,19 @@ def _decide_all(
     """Let all sites make their open integer decisions; return ``None`` if there are none."""
     is_small = sum(len(day.sites[i].linear) for i in day.flexible) <= SMALL
     kinds = (*DEFERRABLE, "battery") if is_small else DEFERRABLE
-    members = [i for i, x in enumerate(setpoints) if _has_open_decisions(day.sites[i], x, kinds)]
-    if not members:
+    undecided = [i for i, x in enumerate(setpoints) if _has_open_decisions(day.sites[i], x, kinds)]
+    if not undecided:
         return None
-    groups = [list(day.flexible)] if is_central and is_small else [[i] for i in members]
+    groups = [list(day.flexible)] if is_central and is_small else [[i] for i in undecided]
     plan = _Plan(list(setpoints), np.inf, is_exceeding=True)
     for _ in range(SWEEP_COUNT_MAX):
-        before, moved = plan, list(plan.setpoints)
-        demands = np.array(day.demands(moved))
+        previous, updated = plan, list(plan.setpoints)
+        demands = np.array(day.demands(updated))
         for group in groups:
-            _decide_group(day, limits, moved, demands, group)
-        plan = _Plan.of(day, limits, moved)
-        is_enough = before.cost - plan.cost <= GAIN_MIN * turnover(day, plan.cost)
-        if len(groups) == 1 or (is_enough and not plan.is_exceeding):
+            _decide_group(day, limits, updated, demands, group)
+        plan = _Plan.of(day, limits, updated)
+        has_converged = previous.cost - plan.cost <= GAIN_MIN * turnover(day, plan.cost)
+        if len(groups) == 1 or (has_converged and not plan.is_exceeding):
             break
     return plan
 
@@ -233,8 +233,8 @@ def _decide_group(
 
     ``demands`` (active or reactive, bus, interval) belongs to the plan and is updated with it.
     """
-    highest = float(np.max(np.maximum(np.abs(day.buy), np.abs(day.sell))))
-    sites = [_favour_early_use(day.sites[i], highest) for i in group]
+    highest_price = float(np.max(np.maximum(np.abs(day.buy), np.abs(day.sell))))
+    sites = [_favour_early_use(day.sites[i], highest_price) for i in group]
     program = Central(replace(day, sites=tuple(sites)), limits, stack(sites), [], (group, demands))
     solution = program.mixed()
     if not len(solution.x):
@@ -249,5 +249,5 @@ def _decide_group(
 
 def _favour_early_use(site: Site, highest: float) -> Site:
     """Make consumption slightly more expensive from interval to interval."""
-    rising = EARLIER * highest * np.arange(site.interval_count)
-    return replace(site, linear=site.linear - site.inject_p.minimum(0.0).T @ rising)
+    surcharge = EARLIER * highest * np.arange(site.interval_count)
+    return replace(site, linear=site.linear - site.inject_p.minimum(0.0).T @ surcharge)

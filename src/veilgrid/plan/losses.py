@@ -22,9 +22,9 @@ class Losses:
     mwh
         The energy lost over the horizon.
     cost : currency
-        The additional cost of the substation's exchange at its tariff.
+        The additional cost of the substation's net import at its tariff.
     power_mw : (interval,)
-        The import beyond the planned exchange; 0 where the power flow has no solution.
+        The import beyond the planned net import; 0 where the power flow has no solution.
     site_mwh : (bus,)
         The losses caused by each site; negative where it relieves the network more than it
         loads it. The sum is ``mwh``.
@@ -42,24 +42,24 @@ def losses(day: Day, setpoints: list[Floats]) -> Losses:
     """Compute the losses of a plan, given one (variable,) array of set-points per site.
 
     A branch loses ``r |J|^2``, and J is the sum of the downstream buses' currents: bus i causes
-    ``r Re(I_i conj(J))`` of it [branch current decomposition].
+    ``r Re(I_i conj(J))`` of it (branch current decomposition).
     """
     tree, base, hours = day.network.tree, day.network.base_mva, day.horizon.hours
     demand_p, demand_q = day.demands(setpoints)
     state = ac_flow(tree, demand_p, demand_q)
     is_converged = state.is_converged
-    lost = np.where(is_converged, state.losses, 0.0)
+    loss_power = np.where(is_converged, state.losses, 0.0)
     exchange = demand_p.sum(axis=0)
     current = np.where(is_converged, state.current, 0.0)
     bus_current = current.copy()
-    fed = tree.order[1:]
-    np.subtract.at(bus_current, tree.parent[fed], current[fed])
+    children = tree.order[1:]
+    np.subtract.at(bus_current, tree.parent[children], current[children])
     voltage_drop = tree.path @ (tree.resistance_pu[:, np.newaxis] * np.conj(current))
-    caused = np.real(bus_current * voltage_drop).sum(axis=1)
+    site_losses = np.real(bus_current * voltage_drop).sum(axis=1)
     return Losses(
-        mwh=float(lost.sum()) * base * hours,
-        cost=day.exchange_cost(exchange + lost) - day.exchange_cost(exchange),
-        power_mw=lost * base,
-        site_mwh=caused * base * hours,
+        mwh=float(loss_power.sum()) * base * hours,
+        cost=day.exchange_cost(exchange + loss_power) - day.exchange_cost(exchange),
+        power_mw=loss_power * base,
+        site_mwh=site_losses * base * hours,
         missing=int(np.count_nonzero(~is_converged)),
     )

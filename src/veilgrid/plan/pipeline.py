@@ -1,4 +1,10 @@
-"""The day-ahead pipeline: coordinate, check by AC power flow, certify and settle."""
+"""The day-ahead pipeline: coordinate, check by AC power flow, certify and settle.
+
+A scheme is the method by which the sites (the loads and devices of each bus) are coordinated; see
+:mod:`veilgrid.plan.schemes`. The scheme ``sealed`` runs under secure multi-party computation. In
+names, ``alone`` is the stand-alone baseline, in which each site optimises for itself. To certify a
+plan is to bound its optimality gap.
+"""
 
 from dataclasses import replace
 from functools import partial
@@ -49,7 +55,7 @@ def plan_day(
     scheme
         A key of :data:`veilgrid.plan.schemes.SCHEMES`.
     start
-        ``outcome.warm`` of the previous day under the same scheme, or None.
+        The warm start: ``outcome.warm`` of the previous day under the same scheme, or None.
     progress
         Called after each iteration.
     randomness
@@ -57,16 +63,17 @@ def plan_day(
     coordination
         The name of one of the scheme's variants; by default the scheme's own coordination.
     life
-        For a sealed day, the records of an earlier run to resume, and where to store new ones.
+        The persistent state of a sealed run: the records of an earlier run to resume, and where to
+        store new ones.
     settlement
         One of :data:`veilgrid.plan.settlement.RULES`.
     drive
-        Replaces the scheme's solver, to run its participants outside this process; for sealed days
-        :class:`veilgrid.deploy.local.sealed.ProcessSolver`.
+        A solver that replaces the scheme's own, to run its participants outside this process; for
+        sealed days :class:`veilgrid.deploy.local.sealed.ProcessSolver`.
     is_alone_in_network
-        Whether the stand-alone baseline has to keep the network's limits, where that is feasible.
-        It is computed here, from all data; each site of a sealed day receives its own part and
-        commits to it.
+        Whether the stand-alone baseline has to respect the network's limits, where that is
+        feasible. It is computed here, from all data; each site of a sealed day receives its own
+        part and commits to it.
 
     Raises
     ------
@@ -80,31 +87,36 @@ def plan_day(
         times; ``ac_check`` says whether the last one passes.
     """
     day = day.day() if isinstance(day, Scenario) else day
-    chosen = scheme_named(scheme, coordination)
-    if chosen.uses_mpc:
+    selected_scheme = scheme_named(scheme, coordination)
+    if selected_scheme.uses_mpc:
         check_size(day)
     limits = Limits.of(day.network)
-    limits = with_whole_ratings(limits) if chosen.is_replanned else limits
+    limits = with_whole_ratings(limits) if selected_scheme.is_replanned else limits
     unconstrained = _standalone(day)
-    in_network = _standalone_in_network(chosen, day, limits) if is_alone_in_network else None
-    blank = DayPlan(
+    in_network = (
+        _standalone_in_network(selected_scheme, day, limits) if is_alone_in_network else None
+    )
+    initial_plan = DayPlan(
         scheme=scheme,
         day=day,
         outcome=unconstrained,
         alone=in_network or unconstrained,
         limits=limits,
-        is_alone_in_network=is_alone_in_network and (in_network is not None or not chosen.is_joint),
+        is_alone_in_network=is_alone_in_network
+        and (in_network is not None or not selected_scheme.is_joint),
     )
-    solve = partial(drive or chosen, **_solver_options(chosen, randomness, life, in_network))
+    solve = partial(
+        drive or selected_scheme, **_solver_options(selected_scheme, randomness, life, in_network)
+    )
     plan = plan_until_ac_feasible(
-        chosen,
+        selected_scheme,
         lambda *problem: solve(*problem, progress),
-        blank,
+        initial_plan,
         Attempt(day, limits, unconstrained.setpoints, start),
     )
     if not plan.outcome.setpoints:
         return plan
-    return _record_settlement(_certify_and_settle(chosen, plan, settlement))
+    return _record_settlement(_certify_and_settle(selected_scheme, plan, settlement))
 
 
 def _standalone(day: Day) -> Coordination:
@@ -137,7 +149,7 @@ def _solver_options(
         options["alone"] = dict(enumerate(baseline.setpoints))
     if life is not None:
         invariant(scheme.uses_mpc, "only a sealed day can be resumed")
-        options["incarnation"] = life
+        options["run_state"] = life
     return options
 
 
@@ -148,22 +160,22 @@ def _certify_and_settle(scheme: Scheme, plan: DayPlan, rule: Rule) -> DayPlan:
         certificate = certify_alone(day, outcome.setpoints, outcome.price_p)
         settlement = settle_alone(day, outcome.setpoints)
         return replace(plan, certificate=certificate, settlement=settlement)
-    certificate, target = certify(
+    certificate, duals = certify(
         day, plan.limits, outcome.setpoints, outcome.price_p, outcome.price_q
     )
-    plans, prices = (outcome.setpoints, plan.alone.setpoints), (target.price_p, target.price_q)
+    plans, prices = (outcome.setpoints, plan.alone.setpoints), (duals.price_p, duals.price_q)
     if outcome.payments is None or rule == "marginal":
-        settlement = settle(day, *plans, *prices, float(target.rent.sum()), rule)
+        settlement = settle(day, *plans, *prices, float(duals.rent.sum()), rule)
     else:
         settlement = settle_with_payments(day, *plans, *prices, outcome.payments, outcome.rent)
-    outcome = replace(outcome, price_p=target.price_p, price_q=target.price_q)
+    outcome = replace(outcome, price_p=duals.price_p, price_q=duals.price_q)
     return replace(plan, outcome=outcome, certificate=certificate, settlement=settlement)
 
 
 def _record_settlement(plan: DayPlan) -> DayPlan:
     """Write the settlement to the scheme's ledger, if it has one, and export the ledger."""
-    chain = cast("InMemoryLedger | MaskedDay | None", plan.outcome.record)
-    if plan.settlement is None or chain is None:
+    ledger = cast("InMemoryLedger | MaskedDay | None", plan.outcome.record)
+    if plan.settlement is None or ledger is None:
         return plan
-    chain.settle({str(account.site): account.payment for account in plan.settlement.accounts})
-    return replace(plan, outcome=replace(plan.outcome, record=None), ledger=chain.export())
+    ledger.settle({str(account.site): account.payment for account in plan.settlement.accounts})
+    return replace(plan, outcome=replace(plan.outcome, record=None), ledger=ledger.export())

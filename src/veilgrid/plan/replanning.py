@@ -1,4 +1,9 @@
-"""Coordinate a day, check it by AC power flow, and tighten its limits until the plan passes."""
+"""Coordinate a day, check it by AC power flow, and tighten its limits until the plan passes.
+
+A scheme is the method by which the sites (the loads and devices of each bus) are coordinated. A
+scheme that runs under secure multi-party computation checks and tightens the balanced limits
+itself, within its committee of computing parties.
+"""
 
 from collections.abc import Sequence
 from dataclasses import replace
@@ -50,7 +55,7 @@ class Attempt(NamedTuple):
     start
         The warm start.
     phase_limits
-        The limits that the envelopes keep.
+        The per-phase limits that the envelopes enforce.
     """
 
     day: Day
@@ -63,23 +68,26 @@ class Attempt(NamedTuple):
 def plan_until_ac_feasible(
     scheme: Scheme, solve: Solver, blank: DayPlan, attempt: Attempt
 ) -> DayPlan:
-    """Return ``blank`` with the last plan, its AC check and the plans that were rejected before.
+    """Return ``initial_plan`` with the last outcome, its AC check and the rejected plans.
 
-    ``solve`` takes day, limits and start. ``ac_check`` says whether the last plan passes.
+    ``solve`` takes the day, the limits and a warm start. ``ac_check`` says whether the last plan
+    passes.
     """
     replans: list[Replan] = []
     rejected = None
     while True:
         day, limits = attempt.day, attempt.limits
         outcome = coordinated(
-            lambda within, begin: solve(within, limits, begin),  # noqa: B023
+            lambda restricted_day, warm_start: solve(restricted_day, limits, warm_start),  # noqa: B023
             day,
             limits,
             attempt.start,
             scheme.choosing,
             attempt.alone,
         )
-        replans += [_rejected_by_scheme(day.network, refused) for refused in outcome.refused]
+        replans += [
+            _rejected_by_scheme(day.network, rejected_plan) for rejected_plan in outcome.refused
+        ]
         limits = outcome.limits or limits
         plan = replace(blank, day=day, outcome=outcome, limits=limits, replans=tuple(replans))
         if not outcome.setpoints:
@@ -119,24 +127,24 @@ def _tighten(
 ) -> Attempt | None:
     """Return the problem to solve after a rejected plan; ``None`` if nothing can be tightened."""
     setpoints, network = plan.outcome.setpoints, original.network
-    narrower = None
+    tightened = None
     if not is_balanced_sound:
         limits = tighten_limits(network, plan.limits, *original.demands(setpoints))
-        attempt = narrower = attempt._replace(limits=limits, start=plan.outcome.warm)
+        attempt = tightened = attempt._replace(limits=limits, start=plan.outcome.warm)
     exceeded = set() if phases is None else set(exceeded_limits(network, phases))
     if phases is None or not exceeded:
-        return narrower
+        return tightened
     phase_limits = attempt.phase_limits | exceeded
     if not original.flexible:
-        return narrower
+        return tightened
     rows = [linear_limit(original, setpoints, phases, limit) for limit in sorted(phase_limits)]
     for is_joint in (False, True):
-        around = _joint_plan(original, rows) if is_joint else setpoints
-        bounded = with_envelopes(original, around, rows) if around else None
+        reference = _joint_plan(original, rows) if is_joint else setpoints
+        bounded = with_envelopes(original, reference, rows) if reference else None
         fallback = None if bounded is None else _feasible_alone(bounded)
         if bounded is not None and fallback is not None:
             return Attempt(bounded, attempt.limits, fallback, None, phase_limits)
-    return narrower
+    return tightened
 
 
 def _joint_plan(day: Day, limits: Sequence[LinearLimit]) -> list[Floats]:
@@ -146,11 +154,11 @@ def _joint_plan(day: Day, limits: Sequence[LinearLimit]) -> list[Floats]:
     """
     sites, count = list(day.sites), day.interval_count
     program = Central(day, Limits.of(day.network), stack(sites), []).problem()
-    blanks = [sparse.csr_matrix((count, len(site.linear))) for site in sites]
+    zero_blocks = [sparse.csr_matrix((count, len(site.linear))) for site in sites]
     exchange = sparse.csr_matrix((count, 2 * count))
     rows = [
         sparse.hstack(
-            [*(limit.effects.get(bus, blank) for bus, blank in enumerate(blanks)), exchange]
+            [*(limit.effects.get(bus, zeros) for bus, zeros in enumerate(zero_blocks)), exchange]
         )
         for limit in limits
     ]
@@ -179,7 +187,9 @@ def _rejected_by_scheme(network: Network, refused: RefusedPlan) -> Replan:
     names, worst = [str(bus.name) for bus in network.buses], dict[tuple[str, int], Finding]()
     low, high = network.voltage_limits_pu
     for kind, limits in (("low", low), ("high", high), ("over", None)):
-        for bus, interval, missed in sorted(refused.places[kind], key=lambda entry: -abs(entry[2])):
+        for bus, interval, linearisation_error in sorted(
+            refused.places[kind], key=lambda entry: -abs(entry[2])
+        ):
             if limits is None:
                 location = f"branch {names[network.tree.parent[bus]]}->{names[bus]}"
                 problem = "loaded beyond its rating by AC power flow"
@@ -187,7 +197,7 @@ def _rejected_by_scheme(network: Network, refused: RefusedPlan) -> Replan:
                 side = "min" if kind == "low" else "max"
                 location = f"bus {names[bus]}"
                 problem = f"beyond voltage_{side}_pu {limits[bus]:g} by AC power flow"
-            problem += f"; losses move its square by {abs(missed):.4f}"
+            problem += f"; losses move its square by {abs(linearisation_error):.4f}"
             worst.setdefault((kind, bus), Finding(f"{location}, interval {interval}", problem))
     return Replan(
         margin_pu=margin_pu(network, refused.limits),

@@ -17,16 +17,16 @@ class RunOptions:
     Attributes
     ----------
     scheme, coordination
-        See :func:`~veilgrid.plan.pipeline.plan_day`.
+        The coordination method and its variant; see :func:`~veilgrid.plan.pipeline.plan_day`.
     is_energy_kept
         Whether each day starts with the stored energy of its own files, rather than with what the
         previous day left.
     is_best_effort
-        Whether a shortfall is minimised where not every need can be met.
+        Whether a shortfall is minimised where not every demand can be met.
     is_alone_in_network
         Whether the stand-alone baseline has to respect the limits of the network.
     seed
-        Seed of keys, masks and shares; ``None`` for fresh randomness.
+        The seed of keys, masks and secret shares; ``None`` for fresh randomness.
     """
 
     scheme: str = "exchange"

@@ -1,5 +1,11 @@
 """One record for each scheme: its solver, its properties and the data that it exposes.
 
+A scheme is a method by which the sites (the loads and devices of each bus) arrive at a plan.
+``alone`` is the stand-alone baseline and ``central`` a single optimisation. ``exchange`` is ADMM
+with a coordinator, and ``neighbour`` is ADMM along the feeder. ``masked`` outsources randomly
+transformed subproblems to workers, and ``sealed`` runs ADMM under secure multi-party computation. A
+site's bid is the description of its devices and costs.
+
 Each solver imports its protocol when it is called, so that a run loads only the scheme it uses.
 """
 
@@ -28,7 +34,7 @@ if TYPE_CHECKING:
     from veilgrid.sealed.scheme import RunState
 
 Solver = Callable[..., Coordination]
-"""Coordinates the convex part of a day. Its arguments are day, limits, start and progress."""
+"""A solver of a day's convex relaxation; it takes day, limits, warm start and progress callback."""
 
 
 class Variant(NamedTuple):
@@ -60,7 +66,8 @@ class Scheme:
     coordination
         The ADMM variant that the scheme runs; ``None`` if it solves a single problem.
     variants
-        Other coordinations, by name; ``published`` is consensus ADMM [coordination 11.2].
+        Other coordinations, by name; ``published`` is the literature's consensus ADMM [coordination
+        11.2].
     choosing
         The stage at which sites make their integer decisions.
     is_randomised
@@ -120,14 +127,14 @@ def scheme_named(name: str, coordination: str | None = None) -> Scheme:
     """
     if name not in SCHEMES:
         advice = suggest_name(name, SCHEMES) or f"one of {', '.join(SCHEMES)}"
-        raise InputError([Finding("scheme", f"is {name!r}, no scheme is called so", advice)])
+        raise InputError([Finding("scheme", f"is {name!r}, there is no such scheme", advice)])
     scheme = SCHEMES[name]
     if coordination is None:
         return scheme
     if coordination not in scheme.variants:
         others = ", ".join(scheme.variants)
         advice = f"one of {others}, or leave it out" if others else "leave it out"
-        problem = f"is {coordination!r}, {name} is not coordinated in this way"
+        problem = f"is {coordination!r}, {name} has no such variant"
         raise InputError([Finding("coordination", problem, advice)])
     return replace(scheme, coordination=coordination, **scheme.variants[coordination]._asdict())
 
@@ -270,7 +277,7 @@ def _sealed(
     start: object,
     progress: ProgressSink | None,
     randomness: Randomness | None = None,
-    incarnation: "RunState | None" = None,
+    run_state: "RunState | None" = None,
     alone: Mapping[int, Floats] | None = None,
 ) -> Coordination:
     from veilgrid.sealed.scheme import plan_sealed
@@ -283,7 +290,7 @@ def _sealed(
         progress=progress,
         is_recorded=True,
         start=start,
-        incarnation=incarnation,
+        incarnation=run_state,
         alone=alone,
     )
 
@@ -340,7 +347,7 @@ SCHEMES: dict[str, Scheme] = {
         Scheme(
             name="neighbour",
             solve=_neighbour,
-            exposed="parents see sums over what hangs below them, of a leaf its own net demand; "
+            exposed="parents see sums over their subtree, for a leaf its own net demand; "
             "all see prices and binding limits",
             coordination="neighbour",
             variants={

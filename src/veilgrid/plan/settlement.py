@@ -1,12 +1,13 @@
 """Settlement at nodal prices, in integer micro-units of currency, with its checks [model 6].
 
-At marginal prices site i pays ``price_p . d + price_q . q``. The substation's bus receives what all
-others pay and buys the exchange with the grid above; what is left over is the congestion rent.
-Payments of all sites therefore sum to zero, and costs of all sites to the cost of the plan.
+A site is the load and devices of one bus. At marginal prices it pays ``price_p . d + price_q . q``.
+The substation's bus receives what all others pay and pays for the exchange with the upstream grid;
+what is left over is the congestion rent. Payments of all sites therefore sum to zero, and costs of
+all sites to the cost of the plan.
 
-Where limits bind, marginal prices can leave some sites worse off than alone although the community
-saves. Make-whole payments (:func:`make_whole`) correct that. They are part of the settlement unless
-the rule ``marginal`` is requested.
+Where limits bind, marginal prices can leave some sites worse off than stand-alone operation
+(``alone``) although the community saves. Make-whole payments (:func:`make_whole`) correct that.
+They are part of the settlement unless the rule ``marginal`` is requested.
 """
 
 from collections.abc import Mapping, Sequence
@@ -50,7 +51,7 @@ class Account:
 
     @property
     def is_rational(self) -> bool:
-        """True if the site is no worse off than alone, within 1e-4 of that cost or 0.01."""
+        """Individual rationality: the site is no worse off than alone, within 0.01 % or 0.01."""
         return self.cost <= self.cost_alone + max(abs(self.cost_alone) // 10_000, MICRO // 100)
 
 
@@ -78,7 +79,7 @@ class Settlement:
 
     @property
     def is_rational(self) -> bool:
-        """True if no site is worse off than alone."""
+        """True if individual rationality holds: no site is worse off than alone."""
         return all(account.is_rational for account in self.accounts)
 
 
@@ -112,9 +113,11 @@ def settle(
         Whether sites that would lose are made whole.
     """
     demand_p, demand_q = day.demands(setpoints)
-    paid = (price_p * demand_p + price_q * demand_q).sum(axis=1)
+    marginal_payments = (price_p * demand_p + price_q * demand_q).sum(axis=1)
     exchange = day.exchange_cost(demand_p.sum(axis=0))
-    return _accounts(day, setpoints, setpoints_alone, paid, exchange, rent_expected, rule)
+    return _accounts(
+        day, setpoints, setpoints_alone, marginal_payments, exchange, rent_expected, rule
+    )
 
 
 def settle_with_payments(
@@ -126,7 +129,7 @@ def settle_with_payments(
     payments: Mapping[int, float],
     rent_expected: float,
 ) -> Settlement:
-    """Settle a plan with the payments that the scheme has already sent to the sites.
+    """Settle a plan with the payments that the protocol has already sent to the sites.
 
     Parameters
     ----------
@@ -136,17 +139,27 @@ def settle_with_payments(
         The final payment of every site, including any make-whole payment.
     """
     demand_p, demand_q = day.demands(setpoints)
-    paid = (price_p * demand_p + price_q * demand_q).sum(axis=1)
+    marginal_payments = (price_p * demand_p + price_q * demand_q).sum(axis=1)
     exchange = day.exchange_cost(demand_p.sum(axis=0))
     final = [micro(payments[bus]) for bus in range(len(day.sites))]
-    return _accounts(day, setpoints, setpoints_alone, paid, exchange, rent_expected, final)
+    return _accounts(
+        day, setpoints, setpoints_alone, marginal_payments, exchange, rent_expected, final
+    )
 
 
 def settle_alone(day: Day, setpoints: list[Floats]) -> Settlement:
     """Settle contracts of each site with the substation at its tariff."""
     demand_p, _ = day.demands(setpoints)
-    paid = np.array([day.exchange_cost(demand) for demand in demand_p])
-    return _accounts(day, setpoints, setpoints, paid, float(paid.sum()), 0.0, "marginal")
+    marginal_payments = np.array([day.exchange_cost(demand) for demand in demand_p])
+    return _accounts(
+        day,
+        setpoints,
+        setpoints,
+        marginal_payments,
+        float(marginal_payments.sum()),
+        0.0,
+        "marginal",
+    )
 
 
 def deviation_payment(
@@ -171,9 +184,9 @@ def deviation_payment(
     """
     price, deviation = (day.buy + day.sell) / 2, metered - planned
     amount = float(price @ deviation) + penalty * float(np.abs(deviation).sum())
-    half, used = float(np.abs(planned).sum()) / 2, float(np.abs(metered).sum())
-    if payment is not None and used < half:
-        amount -= (1 - used / half) * (payment - float(price @ planned))
+    half_planned, metered_energy = float(np.abs(planned).sum()) / 2, float(np.abs(metered).sum())
+    if payment is not None and metered_energy < half_planned:
+        amount -= (1 - metered_energy / half_planned) * (payment - float(price @ planned))
     return micro(amount)
 
 
@@ -183,7 +196,8 @@ def make_whole(gains: Sequence[int], rent: int) -> list[int]:
     Losses are covered by the rent first, then by the sites that gain, in proportion to their gains.
     If both are not enough, nobody gains, and losses are covered in proportion. The result does not
     depend on the order of sites, and the rounding remainder, under a micro-unit per site, goes to
-    the rent. Only sums, comparisons and proportions are used, so that it can be computed on shares.
+    the rent. Only sums, comparisons and proportions are used, so that it can be computed on secret
+    shares.
 
     Parameters
     ----------
@@ -192,14 +206,16 @@ def make_whole(gains: Sequence[int], rent: int) -> list[int]:
     rent : micro-units
         The congestion rent; if it is negative, the sites that gain cover it too.
     """
-    won, lost = [max(gain, 0) for gain in gains], [max(-gain, 0) for gain in gains]
-    all_won, all_lost = sum(won), sum(lost)
-    required = min(max(all_lost - rent, 0), all_won)
-    contributions = [-(-required * amount // all_won) if amount else 0 for amount in won]
-    covered = min(rent + sum(contributions), all_lost)
+    surpluses, losses = [max(gain, 0) for gain in gains], [max(-gain, 0) for gain in gains]
+    total_surplus, total_loss = sum(surpluses), sum(losses)
+    required = min(max(total_loss - rent, 0), total_surplus)
+    contributions = [
+        -(-required * amount // total_surplus) if amount else 0 for amount in surpluses
+    ]
+    covered = min(rent + sum(contributions), total_loss)
     return [
-        share - (covered * amount // all_lost if amount else 0)
-        for share, amount in zip(contributions, lost, strict=True)
+        contribution - (covered * amount // total_loss if amount else 0)
+        for contribution, amount in zip(contributions, losses, strict=True)
     ]
 
 
@@ -217,7 +233,7 @@ def _accounts(
     ``rule`` is a settlement rule, or the final payment of each site in micro-units.
     """
     demand_alone, _ = day.demands(setpoints_alone)
-    own_costs = [micro(site.cost(x)) for site, x in zip(day.sites, setpoints, strict=True)]
+    site_costs = [micro(site.cost(x)) for site, x in zip(day.sites, setpoints, strict=True)]
     costs_alone = [
         micro(site.cost(x) + day.exchange_cost(demand))
         for site, x, demand in zip(day.sites, setpoints_alone, demand_alone, strict=True)
@@ -226,19 +242,26 @@ def _accounts(
     rent = sum(payments) - micro(exchange)
     adjustments = [0] * len(payments)
     if rule == "make-whole":
-        gains = [w - o - p for w, o, p in zip(costs_alone, own_costs, payments, strict=True)]
+        gains = [
+            cost_alone - site_cost - marginal
+            for cost_alone, site_cost, marginal in zip(
+                costs_alone, site_costs, payments, strict=True
+            )
+        ]
         adjustments = make_whole(gains, rent)
     elif rule != "marginal":
         adjustments = [final - payment for final, payment in zip(rule, payments, strict=True)]
-    payments = [payment + more for payment, more in zip(payments, adjustments, strict=True)]
+    payments = [
+        payment + adjustment for payment, adjustment in zip(payments, adjustments, strict=True)
+    ]
     substation = day.network.tree.root
     payments[substation] -= sum(payments)
-    own_costs[substation] += micro(exchange)
+    site_costs[substation] += micro(exchange)
     accounts = tuple(
         Account(
             site=str(site.name),
             payment=payments[index],
-            cost=own_costs[index] + payments[index],
+            cost=site_costs[index] + payments[index],
             cost_alone=costs_alone[index],
             made_whole=adjustments[index],
         )

@@ -21,9 +21,9 @@ def alone_in_network(day: Day, limits: Limits) -> Coordination:
     Limits are met by the cheapest curtailment. A joint plan never costs more than
     this, because it only adds the option of trading with neighbours.
     """
-    unit = day.horizon.hours * day.network.base_mva
+    price_scale = day.horizon.hours * day.network.base_mva
     spread = Charges(
-        import_price=np.zeros(day.interval_count), export_price=(day.buy - day.sell) / unit
+        import_price=np.zeros(day.interval_count), export_price=(day.buy - day.sell) / price_scale
     )
     sites = [
         add_contract_charges(site, spread, day.horizon, day.network.base_mva) for site in day.sites

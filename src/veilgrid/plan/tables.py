@@ -97,7 +97,8 @@ class Tables:
         tariff, currency/MWh.
     iterations : one row per iteration
     settlement : one row per site
-        ``cost`` is all that the site bears, payment included; ``saving`` = ``cost_alone - cost``.
+        ``cost`` includes the payment, ``cost_alone`` is the stand-alone cost, and ``saving`` =
+        ``cost_alone - cost``.
     """
 
     buses: pd.DataFrame = field(repr=False)
@@ -127,9 +128,9 @@ def tables_of(day: Day, outcome: Coordination, accounts: Iterable[Account] = ())
         empty = {name: _empty(name) for name in ("buses", "branches", "devices", "substation")}
         return Tables(**empty, iterations=_iterations(outcome), settlement=_settlement(accounts))
     planned = ac_flow(day.network.tree, *day.demands(outcome.setpoints))
-    before = ac_flow(day.network.tree, *day.demands(day.uncontrolled))
+    uncontrolled = ac_flow(day.network.tree, *day.demands(day.uncontrolled))
     return Tables(
-        buses=_buses(day, outcome, _voltages(planned), _voltages(before)),
+        buses=_buses(day, outcome, _voltages(planned), _voltages(uncontrolled)),
         branches=_branches(day, outcome, np.where(planned.is_converged, planned.loading, np.nan)),
         devices=_devices(day, outcome.setpoints),
         substation=_substation(day, outcome),
@@ -292,10 +293,10 @@ def _iterations(outcome: Coordination) -> pd.DataFrame:
     return _frame(
         "iterations",
         {
-            "iteration": np.array([step.iteration for step in outcome.history]),
-            "primal_residual": np.array([step.primal for step in outcome.history], np.float64),
-            "dual_residual": np.array([step.dual for step in outcome.history], np.float64),
-            "cost": np.array([step.cost for step in outcome.history], np.float64),
+            "iteration": np.array([entry.iteration for entry in outcome.history]),
+            "primal_residual": np.array([entry.primal for entry in outcome.history], np.float64),
+            "dual_residual": np.array([entry.dual for entry in outcome.history], np.float64),
+            "cost": np.array([entry.cost for entry in outcome.history], np.float64),
         },
     )
 
@@ -304,7 +305,7 @@ def _settlement(accounts: Iterable[Account]) -> pd.DataFrame:
     entries = list(accounts)
     if not entries:
         return _empty("settlement")
-    payment, cost, alone = (
+    payment, cost, cost_alone = (
         np.array([getattr(entry, name) for entry in entries]) / MICRO
         for name in ("payment", "cost", "cost_alone")
     )
@@ -314,7 +315,7 @@ def _settlement(accounts: Iterable[Account]) -> pd.DataFrame:
             "site": np.array([entry.site for entry in entries], dtype=object),
             "payment": payment,
             "cost": cost,
-            "cost_alone": alone,
-            "saving": alone - cost,
+            "cost_alone": cost_alone,
+            "saving": cost_alone - cost,
         },
     )
