@@ -12,14 +12,18 @@ from msgspec.structs import replace
 from tests.support.billing_service import BUSES, PARTIES, BillingService
 from veilgrid.billing.archive import load_revisions
 from veilgrid.billing.terms import Member
+from veilgrid.deploy.service import bill_runs
+from veilgrid.deploy.service.bill_limit import ROUNDS_PER_RUN_MAX, next_run_s
 from veilgrid.deploy.service.bill_messages import Account, Delivery
-from veilgrid.deploy.service.bills import Archive, PeriodRecords, check_delivery
+from veilgrid.deploy.service.bills import Archive, PeriodRecord, PeriodRecords, check_delivery
 from veilgrid.deploy.service.directory import Directory
 from veilgrid.deploy.service.messages import SiteStatus
 from veilgrid.deploy.service.party import PartyService
 from veilgrid.deploy.service.periods import make_job, objection, party_objection, period_of
 from veilgrid.errors import SetupError
 from veilgrid.machine import Send
+from veilgrid.mpc import Submission
+from veilgrid.mpc.session.messages import Call, signed_call
 
 DAY, NEXT = date(2026, 10, 22), date(2026, 10, 23)
 LATER_S = 2e9
@@ -173,11 +177,58 @@ def test_ever_changing_readings_cause_few_runs_and_delay_no_later_bill(street):
     operator, periods = street.machines["operator"], []
     start = operator.start
     operator.start = lambda job, machine: periods.append(job.terms.period()) or start(job, machine)
-    street.run(20)
-    assert periods == [str(DAY), str(NEXT), str(DAY), str(DAY), str(DAY)]
-    street.now_s += 86_400
+    street.run(30)
+    assert periods == [str(DAY), str(NEXT), *[str(DAY)] * 7]
+    assert "has been computed 8 times" in street.statuses()[str(DAY)].detail
+    street.write_readings("ben", DAY, np.full(24, -1.0))
+    street.now_s += 4000
     street.run(8)
-    assert periods[5:] == [str(DAY)]
+    assert periods[9:] == [str(DAY)]
+    assert revisions(street, "ben")[-1].statements[0].totals.fed_in == 24e6
+
+
+def test_an_operator_with_a_probe_account_reads_only_a_few_intervals(street, monkeypatch):
+    """The operator controls dora, who floods one hour in each run so that anna's totals show it."""
+    anna_kwh = np.random.default_rng(1).uniform(0.1, 2.0, 24).round(3)
+    street.write_readings("anna", DAY, anna_kwh)
+    street.write_readings("ben", DAY, np.ones(24))
+    monkeypatch.setattr(bill_runs, "next_run_s", lambda _: -math.inf)
+    street.start(*street.nodes(), "dora-site")
+
+    def is_read(hour):
+        street.write_readings("dora", DAY, -100.0 * (np.arange(24) == hour))
+        street.run(7)
+        received_kwh = revisions(street, "dso")[-1].statements[0].totals.received / 1e6
+        return received_kwh == pytest.approx(anna_kwh[hour], abs=1e-5)
+
+    assert [is_read(hour) for hour in range(9)] == [True] * 8 + [False]
+    assert "submitted 8 times" in street.machines["anna-site"].status.failures["billing"]
+    street.start(*street.nodes(), "dora-site")
+    assert not is_read(9)  # The count survives a restart.
+
+
+def test_a_site_submits_in_at_most_four_rounds_of_one_run(street):
+    directory = Directory(street.settings("operator"))
+    street.start("operator", "anna-site")
+    operator, site = street.machines["operator"], street.machines["anna-site"]
+    job = make_job(directory, period_of(directory.settings.deployment, DAY))
+    job = replace(job, issued_s=street.now_s + 1)
+    site.on_message("operator", job)
+    ((_, gateway),) = site.jobs.values()
+    committee = operator.roster(job).committee()
+    submitted = []
+    for number in range(1, 7):
+        call = signed_call(Call(committee.committee, number, 0, [1, 2, 3], 1, []), operator.signer)
+        submitted.append(any(isinstance(e.message, Submission) for e in gateway.answer(call)))
+    assert submitted == [True] * 4 + [False] * 2
+
+
+def test_the_limit_allows_at_most_22_rounds_in_a_hundred_days(template):
+    record = PeriodRecord(weekly_job(template))
+    while (start_s := max(next_run_s(record), 0.0)) < 100 * 86_400:
+        record = replace(record, round_count=record.round_count + 1, last_round_s=start_s)
+    assert record.round_count == 19
+    assert record.round_count - 1 + ROUNDS_PER_RUN_MAX == 22  # The last run may use all its rounds.
 
 
 def test_a_member_that_has_left_blocks_no_correction_and_keeps_its_totals(street):

@@ -6,7 +6,7 @@ parties compute and report a *verdict* on how the round ended. If a party fails 
 remain, the operator calls a new round, in which members submit again.
 """
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from typing import Final
 
@@ -82,13 +82,17 @@ def member_machine(
     signer: Signs,
     randomness: Randomness,
     missing: Sequence[str] = (),
+    admit_round: Callable[[], bool] = lambda: True,
 ) -> Gateway:
     """Return the machine of a node that holds the readings of some members.
 
     ``missing`` names members of this node without readings, so that parties need not wait.
+    ``admit_round`` is called before each submission, and prevents it by returning False.
     """
 
     def submit(call: Call, session: bytes) -> list[Submission]:
+        if not readings or not admit_round():
+            return []
         round_ = roster.round(call, session)
         return [
             protocol.submit_readings(terms, member, series, round_, signer, randomness)
@@ -156,6 +160,7 @@ class OperatorMachine:
     The seeds of a round are held in memory only, so a restarted operator calls a new round.
     A party's verdict "finished" counts only after its signed result. Otherwise a corrupt party
     could end the run with too few signatures, and no other parties would be tried.
+    ``on_round`` is called at the start of each round.
     """
 
     def __init__(
@@ -168,6 +173,7 @@ class OperatorMachine:
         randomness: Randomness,
         records: Sequence[OperatorRecord] = (),
         run_s: int = 3600,
+        on_round: Callable[[], None] = lambda: None,
     ) -> None:
         self._terms = terms
         self._seeds: dict[bytes, dict[str, Seeds]] = {}
@@ -175,6 +181,7 @@ class OperatorMachine:
         self._is_opened = False
 
         def submit(call: Call, session: bytes) -> list[Submission]:
+            on_round()
             submissions, self._seeds[session] = protocol.submit_operator(
                 terms, substation_kwh, roster.round(call, session), signer, randomness
             )

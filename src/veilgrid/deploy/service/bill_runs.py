@@ -9,7 +9,7 @@ import math
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from datetime import datetime, timedelta
-from typing import Any, Final, NamedTuple
+from typing import Any, Final
 
 from msgspec.structs import replace
 
@@ -19,6 +19,7 @@ from veilgrid.billing.machines import OperatorMachine
 from veilgrid.billing.protocol import GROUP_SIZE_MIN, OpenedResult
 from veilgrid.billing.statements import Address, Bill, make_bill, substation_warnings
 from veilgrid.billing.totals import MICRO, PeriodTotals, Totals
+from veilgrid.deploy.service.bill_limit import count_round, next_run_s
 from veilgrid.deploy.service.bill_messages import BillJob
 from veilgrid.deploy.service.bill_status import RunStatus, State, status_path
 from veilgrid.deploy.service.bill_tables import SubstationMeter, operator_addresses
@@ -36,32 +37,39 @@ from veilgrid.tables.reader import Notes, format_names
 
 _POLL_S: Final = 2.0
 _RETRY_S: Final = 600.0
-_PROMPT_VERSIONS: Final = 4
-"""After this many versions of a site's readings of a period, one new version a day is billed."""
-_DAY_S: Final = 86_400.0
+_RETRY_FACTOR: Final = 6
+"""Each retry with unchanged readings waits this much longer, which saves rounds for corrections."""
+_LIMIT_MARGIN_S: Final = 300.0
+"""The operator waits this much longer than the sites require, since they count a round later."""
 _NOISE: Final = 2
 """Two computations of one total may differ by this many millionths of its unit."""
-_REPEATED: Final = f"The run is repeated when readings change, or in {_RETRY_S / 60:g} minutes."
 _log = logging.getLogger("veilgrid.node")
 
 
 @dataclass(frozen=True)
 class _Run:
-    """The inputs of a run; ``versions`` are those of each site's readings."""
+    """The inputs of a run.
+
+    Attributes
+    ----------
+    retry_s
+        The time after which it is repeated if it fails and no readings change.
+    versions
+        The version of each site's readings.
+    """
 
     period: Period
     started_s: float
+    retry_s: float
     versions: dict[str, float]
     addresses: dict[str, Address]
     warnings: list[Finding]
 
-
-class _UsedVersion(NamedTuple):
-    """The latest version of a site's readings that a run has used, its count, and its first use."""
-
-    version: float
-    number: int
-    since_s: float
+    def retry_notice(self) -> str:
+        """Return a sentence that says when this run is repeated."""
+        minutes = self.retry_s / 60
+        delay = f"{minutes:g} minutes" if minutes <= 60 else f"{minutes / 60:g} hours"
+        return f"The run is repeated when readings change, or in {delay}."
 
 
 class OperatorBilling:
@@ -76,7 +84,6 @@ class OperatorBilling:
         self._saved_statuses: dict[str, RunStatus] = {}
         self._reconciled: dict[str, int] = {}
         self._attempts: dict[str, _Run] = {}
-        self._used: dict[str, dict[str, _UsedVersion]] = {}
         self._correction_due_s: dict[str, float] = {}
         self._run: _Run | None = None
         self._unannounced: dict[NodeId, BillJob] = {}
@@ -106,7 +113,8 @@ class OperatorBilling:
             if outcome.rounds and outcome.rounds[-1].kind == "refused":
                 needed = min(GROUP_SIZE_MIN, len(job.accounts))
                 reason = f"fewer than {needed} members have submitted valid readings"
-            self._report(run.period, "failed", f"There is no result: {reason}. {_REPEATED}")
+            detail = f"There is no result: {reason}. {run.retry_notice()}"
+            self._report(run.period, "failed", detail)
         self._save_statuses()
 
     def _start_due_run(self, now_s: float) -> list[Effect]:
@@ -114,7 +122,6 @@ class OperatorBilling:
         labels = {period.label for period in periods}
         self._statuses = {key: status for key, status in self._statuses.items() if key in labels}
         self._attempts = {key: run for key, run in self._attempts.items() if key in labels}
-        self._used = {key: used for key, used in self._used.items() if key in labels}
         for period in sorted(periods, key=self._priority):
             try:
                 if effects := self._start_if_due(period, now_s):
@@ -128,24 +135,13 @@ class OperatorBilling:
         record, last = self._records.by_label.get(period.label), self._attempts.get(period.label)
         return record is not None and record.billed is not None, last.started_s if last else 0.0
 
-    def _versions(self, label: str, record: PeriodRecord, now_s: float) -> dict[str, float]:
-        """Return the version of each connected site's readings; changes are rate-limited."""
-        versions = {}
-        for node in record.site_nodes() & self._sites.keys():
-            version = self._sites[node].readings.get(label, 0.0)
-            if version and math.isfinite(version):
-                used = self._used.get(label, {}).get(node)
-                if used and used.number >= _PROMPT_VERSIONS and now_s < used.since_s + _DAY_S:
-                    version = used.version
-                versions[str(node)] = version
-        return versions
-
-    def _count_versions(self, run: _Run) -> None:
-        used = self._used.setdefault(run.period.label, {})
-        for node, version in run.versions.items():
-            last = used.get(node, _UsedVersion(0.0, 0, 0.0))
-            if version != last.version:
-                used[node] = _UsedVersion(version, last.number + 1, run.started_s)
+    def _versions(self, label: str, record: PeriodRecord) -> dict[str, float]:
+        """Return the version of the readings of each connected site that has some."""
+        versions = {
+            str(node): self._sites[node].readings.get(label, 0.0)
+            for node in record.site_nodes() & self._sites.keys()
+        }
+        return {node: version for node, version in versions.items() if 0 < abs(version) < math.inf}
 
     def _awaited(self, label: str, record: PeriodRecord) -> set[str]:
         """Return the sites whose readings a correction must wait for, until the wait times out."""
@@ -164,10 +160,14 @@ class OperatorBilling:
                 return []
             record = PeriodRecord(make_job(self._directory, period, notes))
             record = replace(record, warnings=tuple(notes.remarks))
-        versions = self._versions(period.label, record, now_s)
+        versions = self._versions(period.label, record)
         last = self._attempts.get(period.label)
-        if last and now_s < last.started_s + _RETRY_S and versions.items() <= last.versions.items():
-            return []  # Nothing has changed since a run that failed or was incomplete.
+        retry_s = _RETRY_S
+        if last and versions.items() <= last.versions.items():
+            # Nothing has changed since a run that failed or was incomplete.
+            if now_s < last.started_s + last.retry_s:
+                return []
+            retry_s = last.retry_s * _RETRY_FACTOR
         if record.billed is not None and versions.items() <= record.billed.items():
             self._correction_due_s.pop(period.label, None)
             self._report(period, "closed")
@@ -178,23 +178,29 @@ class OperatorBilling:
         notes = Notes()
         addresses = operator_addresses(self._settings, list(record.job.accounts), notes)
         self._records.save(period.label, record)
-        self._run = _Run(period, now_s, versions, addresses, [*record.warnings, *notes.remarks])
+        self._run = _Run(
+            period, now_s, retry_s, versions, addresses, [*record.warnings, *notes.remarks]
+        )
         self._attempts[period.label] = self._run
-        self._count_versions(self._run)
         self._report(period, "running")
-        return self._announce(replace(record.job, issued_s=now_s))
+        return self._announce(period, replace(record.job, issued_s=now_s))
 
     def _obstacle(
         self, period: Period, record: PeriodRecord, versions: Mapping[str, float], now_s: float
     ) -> str:
         """Return a sentence that says what a run waits for, or an empty string if it can start."""
-        deployment = self._settings.deployment
+        deployment, zone = self._settings.deployment, record.job.terms.horizon.zone
+        if now_s < (earliest_s := next_run_s(record) + _LIMIT_MARGIN_S):
+            earliest = datetime.fromtimestamp(earliest_s, zone)
+            return (
+                f"The bill has been computed {record.round_count} times. To protect single "
+                f"readings, the next run starts on {earliest.day} {earliest:%B at %H:%M}."
+            )
         if record.billed is not None:
             if offline := self._awaited(period.label, record) - versions.keys():
                 return f"A correction needs the readings of {_names(offline)}, who is offline."
         else:
             complete = {node for node, site in self._sites.items() if period.label in site.complete}
-            zone = record.job.terms.horizon.zone
             end = datetime.combine(period.end, datetime.min.time(), zone)
             deadline_s = end.timestamp() + 3600 * deployment.billing_wait_hours
             is_past_startup = now_s - self._started_s > deployment.patience_s
@@ -210,11 +216,23 @@ class OperatorBilling:
             return f"Too few parties are connected; missing: {_names(absent)}."
         return ""
 
-    def _announce(self, job: BillJob) -> list[Effect]:
+    def _announce(self, period: Period, job: BillJob) -> list[Effect]:
         _log.info("billing %s under MPC", job.terms.period())
         roster = self._host.roster(job)
+
+        def on_round() -> None:
+            try:
+                count_round(self._records, period.label, self._host.clock())
+            except OSError as error:
+                _log.error("a round of %s cannot be recorded: %s", job.terms.period(), error)
+
         machine = OperatorMachine(
-            job.terms, roster, None, signer=self._host.signer, randomness=SystemRandomness()
+            job.terms,
+            roster,
+            None,
+            signer=self._host.signer,
+            randomness=SystemRandomness(),
+            on_round=on_round,
         )
         self._unannounced = dict.fromkeys((*roster.parties, *roster.member_nodes), job)
         return [*self._pending_announcements(), *self._host.start(job, machine)]
@@ -233,10 +251,8 @@ class OperatorBilling:
         record = self._records.by_label[label]
         missed = {job.accounts[member].node for member in result.totals.missing}
         missed &= run.versions.keys()
-        if required_but_missing := missed & self._awaited(label, record):
-            detail = (
-                f"The correction lacks the readings of {_names(required_but_missing)}. {_REPEATED}"
-            )
+        if absent := missed & self._awaited(label, record):
+            detail = f"The correction lacks the readings of {_names(absent)}. {run.retry_notice()}"
             self._report(run.period, "failed", detail)
             return
         billed = dict.fromkeys(record.billed or (), 0.0)
@@ -246,14 +262,15 @@ class OperatorBilling:
             folder, is_new = self._archive.close(bill)
             self._records.save(label, replace(record, billed=billed))
         except (VeilgridError, OSError) as error:
-            self._report(run.period, "failed", f"The bill cannot be stored: {error}. {_REPEATED}")
+            detail = f"The bill cannot be stored: {error}. {run.retry_notice()}"
+            self._report(run.period, "failed", detail)
             return
         self._correction_due_s.pop(label, None)
         detail = ""
         if missed:
             detail = (
                 f"{_names(missed)} has readings, but submitted none that are valid; its log has "
-                f"the reason. {_REPEATED}"
+                f"the reason. {run.retry_notice()}"
             )
         else:
             self._attempts.pop(label, None)

@@ -58,12 +58,16 @@ class PeriodRecord(msgspec.Struct, frozen=True):
         On a member's host, the number of bills and corrections that it has received.
     warnings
         On the operator's host, the assumptions in the terms, such as estimated prices.
+    round_count, last_round_s
+        The number of MPC rounds in which this process has taken part, and the time of the last.
     """
 
     job: BillJob
     billed: dict[str, float] | None = None
     stored: int = 0
     warnings: tuple[Finding, ...] = ()
+    round_count: int = 0
+    last_round_s: float = 0.0
 
     def site_nodes(self) -> set[NodeId]:
         """Return the site processes of the period's members."""

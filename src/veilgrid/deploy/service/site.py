@@ -4,6 +4,7 @@ The results are sums over all sites for real-time control, operating envelopes, 
 of each billing period.
 """
 
+import itertools
 import logging
 import math
 from collections import Counter
@@ -16,6 +17,7 @@ from msgspec.structs import replace
 from veilgrid.billing.machines import member_machine
 from veilgrid.control.secure_sums import encode_input
 from veilgrid.deploy.node.sealed_roles import box_of
+from veilgrid.deploy.service.bill_limit import ROUNDS_PER_RUN_MAX, count_round, next_run_s
 from veilgrid.deploy.service.bill_messages import BillJob, Delivery
 from veilgrid.deploy.service.bills import (
     Archive,
@@ -190,14 +192,38 @@ class SiteService(JobHost):
         return label, self._records.by_label[label]
 
     def _on_bill(self, job: BillJob) -> list[Effect]:
-        self._accept_terms(job)
+        label, record = self._accept_terms(job)
+        if self.clock() < next_run_s(record):
+            raise SetupError(
+                f"the operator asks again for the readings of the period from {label}, which were "
+                f"submitted {record.round_count} times; this is rejected for now, because repeated "
+                "bills can reveal single readings"
+            )
         self._controller.history.save()
         notes = Notes()
         readings = own_readings(self.directory, job, notes)
         for finding in notes.findings:
             _log.error("readings are left out of the bill: %s", finding)
+        round_numbers = itertools.count(1)
+
+        def admit_round() -> bool:
+            if next(round_numbers) > ROUNDS_PER_RUN_MAX:
+                return False
+            try:
+                count_round(self._records, label, self.clock())
+            except OSError as error:
+                self.status.set_failure("billing", f"the round cannot be recorded: {error}")
+                return False
+            _log.info("submitting the readings of the period from %s", label)
+            return True
+
         machine = member_machine(
-            job.terms, self.roster(job), readings, signer=self.signer, randomness=SystemRandomness()
+            job.terms,
+            self.roster(job),
+            readings,
+            signer=self.signer,
+            randomness=SystemRandomness(),
+            admit_round=admit_round,
         )
         return self.start(job, machine)
 
