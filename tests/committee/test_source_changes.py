@@ -1,6 +1,7 @@
 """Sources are added to and removed from a committee, and parties check every change."""
 
 import json
+import os
 from pathlib import Path
 from types import SimpleNamespace
 
@@ -8,12 +9,21 @@ import msgspec
 import pytest
 
 from tests.support.community import veilgrid
+from veilgrid.committee.messages import Joined
+from veilgrid.committee.server import node
 from veilgrid.committee.server.node import current_queries
 from veilgrid.committee.server.source_changes import SourceAdded, SourceRemoved, load_changes
 from veilgrid.committee.server.source_updates import fetch_changes
+from veilgrid.deploy.node.sealed_roles import box_of
 from veilgrid.deploy.settings import Settings, read_settings
 from veilgrid.errors import InputError, TransportError
+from veilgrid.machine import Received
+from veilgrid.runtime.audit_log import fresh_signer
+from veilgrid.secret import Secret
+from veilgrid.signature import Signer
+from veilgrid.source import messages as wire
 from veilgrid.source.sender import read_invitation
+from veilgrid.source.sharing import register
 
 BOUNDS = ("--lower", -5, "--upper", 12)
 
@@ -86,7 +96,41 @@ def test_a_party_lets_the_coordinator_neither_rewrite_the_list_nor_change_bounds
             offer(*rewritten)
     with pytest.raises(InputError, match="is or was a source"):
         offer(added, SourceRemoved("d"), narrowed)
+    for name in ("", "x\nERROR forged line"):
+        with pytest.raises(InputError, match="printable name"):
+            offer(added, SourceAdded(msgspec.structs.replace(added.source, name=name)))
     assert load_changes(party) == (added,)
+
+
+def test_an_invitation_stays_used_when_a_new_source_changes_the_encoding(tmp_path: Path) -> None:
+    """The coordinator's organisation made the invitation, and could take over the source."""
+    table, folder, members = tmp_path / "meters.csv", tmp_path / "street", (1, 2, 3)
+    table.write_text("source,tier,lower,upper\n" + "".join(f"{n},household,0,9\n" for n in "abc"))
+    veilgrid("committee", "init", folder, "--sources", table, "--function", "median")
+    invitation = read_invitation(folder / "invitations" / "a.invitation")
+    coordinator, owner, impostor = settings(folder, "coordinator"), fresh_signer(), fresh_signer()
+
+    def registration_of(signer: Signer) -> Joined:
+        query = current_queries(coordinator)[""]
+        keys = [box_of(bytes.fromhex(party.verify_key)) for party in invitation.parties]
+        scope = wire.scope_of(query.name, members, 1, query.form("a"))
+        registration, _, _ = register(scope, "a", 1, keys, signer, os.urandom)
+        inviter = Signer(Secret(bytes.fromhex(invitation.key)))
+        signature = wire.sign_statement(query.name, wire.ENROLMENT, inviter, "a", signer.verify_key)
+        enrolment = wire.Enrolment("a", signer.verify_key, signature)
+        return Joined(members=members, degree=1, enrolment=enrolment, registration=registration)
+
+    stored, old_form = registration_of(owner), current_queries(coordinator)[""].form("a")
+    veilgrid("committee", "add", folder, "x", "--tier", "household", "--lower", 0, "--upper", 1e6)
+    query = current_queries(coordinator)[""]
+    assert query.form("a") != old_form
+    party = node._party(settings(folder, "party-1"), query, [stored])
+    reasons = [
+        party.handle(Received("coordinator", registration_of(signer)))[-1].message.reason
+        for signer in (impostor, owner)
+    ]
+    assert "used its invitation before" in reasons[0]
+    assert reasons[1] == ""
 
 
 def test_fixed_sources_stay_fixed(tmp_path: Path) -> None:

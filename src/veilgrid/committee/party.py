@@ -97,7 +97,7 @@ class CommitteeParty:
         self._source_keys: dict[Together, dict[str, PartyKeys]] = {}
         for record in records:
             if isinstance(record, Joined):
-                self._admit(record)
+                self._restore(record)
         self._member = CommitteeMember(
             me,
             agreed.terms,
@@ -180,6 +180,21 @@ class CommitteeParty:
         reply = Send(self._coordinator, Admitted(*together, source, reason, receipt))
         return [reply] if is_known or reason else [Persist(joined), reply]
 
+    def _restore(self, joined: Joined) -> None:
+        """Replay a stored registration, whose invitation stays used even if its keys are outdated.
+
+        A change of the sources can change everybody's encoding, after which they register again.
+        """
+        enrolment = joined.enrolment
+        if enrolment.source in self._agreed.rows and self._is_invited(enrolment):
+            self._enrolled.setdefault(enrolment.source, enrolment.verify_key)
+        self._admit(joined)
+
+    def _is_invited(self, enrolment: wire.Enrolment) -> bool:
+        agreed, source = self._agreed, enrolment.source
+        statement = wire.statement(agreed.name, source, enrolment.verify_key)
+        return verify(agreed.invitation(source), wire.ENROLMENT, statement, enrolment.signature)
+
     def _admit(self, joined: Joined) -> str:
         """Store a source's keys; return the reason for rejecting them, or an empty string."""
         agreed, enrolment = self._agreed, joined.enrolment
@@ -188,8 +203,7 @@ class CommitteeParty:
             return f"{source} is not a source of {agreed.name}"
         if not self._is_together(joined):
             return "its keys are for parties that do not compute together"
-        statement = wire.statement(agreed.name, source, enrolment.verify_key)
-        if not verify(agreed.invitation(source), wire.ENROLMENT, statement, enrolment.signature):
+        if not self._is_invited(enrolment):
             return "its invitation is not the present one; ask for a new one"
         if self._enrolled.get(source, enrolment.verify_key) != enrolment.verify_key:
             return "somebody has used its invitation before, with other keys; ask for a new one"

@@ -71,6 +71,8 @@ def apply_changes(
             queries = {name: _without(query, change.name) for name, query in queries.items()}
             continue
         name = change.source.name
+        if not (name.strip() and name.isprintable()):
+            raise InputError([Finding(repr(name[:40]), "is not a printable name of a source")])
         if name in used_names:
             advice = "a name can be used only once; choose another"
             raise InputError([Finding(name, "is or was a source of this committee", advice)])
