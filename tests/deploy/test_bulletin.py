@@ -16,10 +16,16 @@ from veilgrid.cli.deploy.member import member as member_commands
 from veilgrid.deploy.daily import member, operator, transport
 from veilgrid.deploy.daily.bulletin import Request, Response, sign_message, verify_message
 from veilgrid.deploy.daily.public_parameters import declare, shape_of
-from veilgrid.deploy.daily.store import announced_deployment, membership_changes, settings_for_run
+from veilgrid.deploy.daily.store import (
+    announced_deployment,
+    membership_changes,
+    save_record,
+    settings_for_run,
+)
 from veilgrid.deploy.daily.transport import serving
 from veilgrid.deploy.gate_closure import Turn
 from veilgrid.deploy.maintenance import renew_certificate
+from veilgrid.deploy.next_day import with_keys
 from veilgrid.deploy.node.role import session_of
 from veilgrid.deploy.preflight import check_files
 from veilgrid.errors import InputError, SetupError
@@ -175,7 +181,8 @@ def test_strangers_are_rejected_and_the_operator_cannot_replace_a_party(
     assert "a new signing key for ben-site" in warning
 
 
-def test_parties_hidden_in_a_toml_string_do_not_take_effect(community: Community) -> None:
+@pytest.mark.parametrize("node", ["party-2", "ben-site"])
+def test_keys_hidden_in_a_toml_string_do_not_take_effect(community: Community, node: str) -> None:
     """Setting the key `run` removes a string delimiter, which would swap the two lists."""
     bulletin, settings = community.open(NEXT, SITES), community.settings("anna-site")
     real = ", ".join(
@@ -183,7 +190,7 @@ def test_parties_hidden_in_a_toml_string_do_not_take_effect(community: Community
         f"{f'port = {p.port}, ' if p.port else ''}buses = {json.dumps(p.buses)} }}"
         for p in settings.deployment.process
     )
-    key = next(p.verify_key for p in settings.deployment.process if p.node == "party-2")
+    key = next(p.verify_key for p in settings.deployment.process if p.node == node)
     head = bulletin.inputs.directory.partition("[[process]]")[0]
     head = "".join(line for line in head.splitlines(True) if not line.startswith("run "))
     lines = ["currency = @", "run = @", f"process = [{real}]", "network_fee = @"]
@@ -197,6 +204,18 @@ def test_parties_hidden_in_a_toml_string_do_not_take_effect(community: Community
     keyless = bulletin.inputs.directory.replace(settings.me.verify_key, "")
     with pytest.raises(SetupError, match="malformed signing key for anna-site"):
         announced_deployment(settings, msgspec.structs.replace(inputs, directory=keyless))
+
+
+def test_rejected_inputs_do_not_hide_a_changed_key(community: Community) -> None:
+    bulletin, settings = community.open(NEXT, SITES), community.settings("anna-site")
+    text = bulletin.inputs.directory.replace(community.settings("ben-site").me.verify_key, "a" * 64)
+    rejected = msgspec.structs.replace(
+        bulletin.inputs, directory=with_keys(text, {"attested": "true"})
+    )
+    save_record(settings, LONG.slug, msgspec.structs.replace(bulletin, inputs=rejected))
+    inputs = msgspec.structs.replace(bulletin.inputs, directory=text)
+    _, (warning,) = membership_changes(settings, NEXT, inputs)
+    assert "new signing key for ben-site" in warning
 
 
 def test_a_declared_size_cannot_replace_a_checked_array() -> None:

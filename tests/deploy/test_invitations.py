@@ -38,7 +38,7 @@ def community(founded: Path, tmp_path: Path) -> Iterator[Community]:
 
 def invite(community: Community, bus: str, name: str) -> str:
     output = veilgrid("member", "invite", community.dso, bus, "--name", name, "--json")
-    return json.loads(output)["invitations"][name]
+    return json.loads(output.splitlines()[-1])["invitations"][name]  # A warning may precede it.
 
 
 def members(community: Community) -> set[str]:
@@ -148,3 +148,12 @@ def test_a_member_installs_nothing_from_another_operator(community: Community) -
     for length in range(0, len(token), 7):
         with pytest.raises(InputError, match="is incomplete"):
             decode_invitation(token[:length])
+
+
+def test_the_next_tenant_of_a_bus_gets_an_account_of_its_own(community: Community) -> None:
+    token = invite(community, "home-2", "home-2")
+    veilgrid("join", community.home / "home-2", "--invitation", token)
+    veilgrid("member", "remove", community.dso, "home-2-site")
+    assert "join home-2.2 " in veilgrid("member", "invite", community.dso, "home-2")
+    output = veilgrid("member", "invite", community.dso, "home-2", "--name", "home-2")
+    assert "its account continues" in output

@@ -176,7 +176,37 @@ def test_a_bundle_cannot_replace_a_party_unnoticed(hosts: dict[str, Path], tmp_p
 
 
 @pytest.mark.parametrize(
-    ("key", "value"), [("mqtt", '{ broker = "operator" }'), ("data", '"/mnt/operator"')]
+    ("old", "new", "loss"),
+    [
+        ('scheme = "sealed"', 'scheme = "masked"', "from sealed to masked"),
+        ('register = "register.day"', 'register = ""', "read the whole scenario"),
+        ("format = 1", "format = 1\nmin_group_size = 1", "min_group_size is lowered"),
+    ],
+)
+def test_a_bundle_weakens_privacy_only_with_consent(
+    hosts: dict[str, Path], tmp_path: Path, old: str, new: str, loss: str
+) -> None:
+    home = shutil.copytree(hosts["coop"], tmp_path / "coop")
+    installed = (home / "deployment.toml").read_text()
+    bundle = edited_bundle(hosts, tmp_path / "bundle", "deployment.toml", old, new)
+    with pytest.raises(SetupError, match=loss):
+        veilgrid("join", home, bundle)
+    assert (home / "deployment.toml").read_text() == installed
+    if "min_group_size" in new:
+        veilgrid("join", home, bundle, "--accept-weaker-privacy")
+        assert read_deployment(home / "deployment.toml").min_group_size == 1
+
+
+def test_a_key_in_upper_case_cannot_spoil_the_membership_file(hosts: dict[str, Path]) -> None:
+    request = (hosts["coop"] / "coop.request").read_text()
+    key = party_keys(hosts["coop"])["coop-party"]
+    with pytest.raises(InputError, match="does not prove"):
+        decode_request(request.replace(key, key.upper()).encode(), "coop.request")
+
+
+@pytest.mark.parametrize(
+    ("key", "value"),
+    [("mqtt", '{ broker = "operator" }'), ("data", '"/mnt/operator"'), ("listen_host", '"::"')],
 )
 def test_a_bundle_cannot_choose_where_a_members_data_go(
     hosts: dict[str, Path], tmp_path: Path, key: str, value: str

@@ -21,11 +21,13 @@ from typing import Final
 import msgspec
 
 from veilgrid.config import load
+from veilgrid.deploy.deployment_file import MPC_SCHEMES
 from veilgrid.deploy.member_data import DATA, offered_folder, write_template
 from veilgrid.deploy.next_day import QUESTION, REGISTER
 from veilgrid.deploy.settings import (
     DEPLOYMENT,
     POLICY,
+    DeploymentFile,
     NodeFile,
     ProcessEntry,
     Role,
@@ -184,7 +186,9 @@ def decode_request(content: bytes, where: str) -> SigningRequest:
             key, proof = bytes.fromhex(process.entry.verify_key), bytes.fromhex(process.proof)
         except ValueError:
             key, proof = b"", b""
-        if not verify(key, _DOMAIN, process.request.encode(), proof):
+        # The membership file takes a key in lower case only, and would become unreadable.
+        is_canonical = key.hex() == process.entry.verify_key
+        if not is_canonical or not verify(key, _DOMAIN, process.request.encode(), proof):
             problem = f"{process.entry.node} does not prove that it has its keys"
             findings.append(Finding(where, problem, advice))
     if findings:
@@ -228,15 +232,30 @@ def pack_bundle(folder: Path, member_files: Mapping[str, bytes]) -> bytes:
     return buffer.getvalue()
 
 
-def install_bundle(folder: Path, bundle: Path | bytes) -> list[ProcessEntry]:
+def install_bundle(
+    folder: Path,
+    bundle: Path | bytes,
+    *,
+    requires_sealed: bool = False,
+    accepts_weaker_privacy: bool = False,
+) -> list[ProcessEntry]:
     """Install a bundle next to the keys that were generated here; return this host's processes.
 
     The membership file is written last. The member's own data and process files are never replaced.
 
+    Parameters
+    ----------
+    folder, bundle
+        The member's folder, and the bundle's path or contents.
+    requires_sealed
+        Reject a bundle for any scheme but ``sealed``.
+    accepts_weaker_privacy
+        Install the bundle even if it protects the member's data less than the installed one.
+
     Raises
     ------
     SetupError
-        The bundle is damaged, or is for keys that are not here.
+        The bundle is damaged, is for keys that are not here, or weakens privacy.
     """
     where = str(bundle) if isinstance(bundle, Path) else "the operator's response"
     files = _unpack(bundle if isinstance(bundle, Path) else io.BytesIO(bundle), where)
@@ -244,6 +263,14 @@ def install_bundle(folder: Path, bundle: Path | bytes) -> list[ProcessEntry]:
     if problems := list(_key_mismatches(folder, files, nodes)):
         bullets = "".join(f"\n  - {problem}" for problem in problems)
         raise SetupError(f"{where} is not for {folder}:{bullets}")
+    offered = load(files[DEPLOYMENT].decode(errors="replace"), DeploymentFile, where)
+    if requires_sealed and not (offered.scheme == "sealed" and offered.register):
+        raise SetupError(f"{where} is not for the scheme sealed, which keeps your data private")
+    if not accepts_weaker_privacy and (changes := _privacy_losses(folder, offered)):
+        raise SetupError(
+            f"{where} would weaken your privacy: {'; '.join(changes)}. Nothing was changed. "
+            "If the community has agreed on this, repeat the command with --accept-weaker-privacy"
+        )
     for node in nodes:
         if not (folder / "nodes" / f"{node}.toml").exists():
             _check_node_file(node, files[f"nodes/{node}.toml"], where)
@@ -264,14 +291,50 @@ def install_bundle(folder: Path, bundle: Path | bytes) -> list[ProcessEntry]:
     return [entry for entry in read_deployment(folder / DEPLOYMENT).process if entry.node in nodes]
 
 
+def _privacy_losses(folder: Path, offered: DeploymentFile) -> list[str]:
+    """Describe each way in which a membership file protects less than the installed one."""
+    try:
+        installed = read_deployment(folder / DEPLOYMENT)
+    except (ConfigError, SetupError):  # This is the first bundle, or it repairs a damaged file.
+        return []
+
+    def lowest_degree(deployment: DeploymentFile) -> int:
+        party_count = sum(entry.role == "party" for entry in deployment.process)
+        return deployment.degree_min or deployment.degree or (party_count - 1) // 2
+
+    losses = {
+        f"the scheme changes from {installed.scheme} to {offered.scheme}": (
+            installed.scheme in MPC_SCHEMES and offered.scheme != installed.scheme
+        ),
+        "every process would read the whole scenario": installed.register and not offered.register,
+        "fewer colluding parties could read your data": (
+            lowest_degree(offered) < lowest_degree(installed)
+        ),
+        "attestation is turned off": installed.attested and not offered.attested,
+        "min_group_size is lowered": offered.min_group_size < installed.min_group_size,
+    }
+    return [description for description, applies in losses.items() if applies]
+
+
 def _check_node_file(node: str, content: bytes, where: str) -> None:
     """Reject a process file with which the operator would choose where a member's data go."""
     file = load(content.decode(errors="replace"), NodeFile, f"nodes/{node}.toml in {where}")
     default = NodeFile(format=file.format, node=node, state=f"../state/{node}")
-    keys = ("node", "deployment", "keys", "state", "attestation", "mqtt")
+    keys = (
+        "node",
+        "deployment",
+        "keys",
+        "state",
+        "attestation",
+        "mqtt",
+        "listen_host",
+        "hardware",
+    )
     changed = [key for key in keys if getattr(file, key) != getattr(default, key)]
     if file.data not in ("", f"../{DATA}/{node}"):
         changed.append("data")
+    if file.status and not file.status.startswith("127.0.0.1:"):
+        changed.append("status")
     if changed:
         raise SetupError(
             f"{where} sets {', '.join(changed)} in nodes/{node}.toml, which only you may choose; "

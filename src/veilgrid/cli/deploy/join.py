@@ -12,7 +12,14 @@ from veilgrid.deploy.members.invitations import decode_invitation
 from veilgrid.deploy.members.join import join_with_invitation
 from veilgrid.deploy.mqtt import broker_at
 from veilgrid.deploy.service_files import write_services
-from veilgrid.deploy.settings import ROLES, ProcessEntry, Role, read_settings
+from veilgrid.deploy.settings import (
+    DEPLOYMENT,
+    ROLES,
+    ProcessEntry,
+    Role,
+    read_deployment,
+    read_settings,
+)
 from veilgrid.errors import Finding, InputError, VeilgridError
 
 _REQUESTABLE_ROLES = tuple(role for role in ROLES if role not in ("coordinator", "site"))
@@ -41,6 +48,12 @@ _REQUESTABLE_ROLES = tuple(role for role in ROLES if role not in ("coordinator",
 @click.option("--base-port", default=47_000, help="First port; others follow. Default: 47000.")
 @click.option("--mqtt", metavar="HOST[:PORT]", help="MQTT broker of your devices.")
 @click.option("--up", "starts", is_flag=True, help="Start the processes at once, as `up DIR` does.")
+@click.option(
+    "--accept-weaker-privacy",
+    "accepts_weaker_privacy",
+    is_flag=True,
+    help="Install BUNDLE even if it weakens the scheme, the threshold, attestation or group size.",
+)
 @click.option("--seed", type=int, help="Ignored: keys always come from system randomness.")
 @click.option("--json", "as_json", is_flag=True, help="Print one JSON object.")
 def join(
@@ -54,6 +67,7 @@ def join(
     base_port: int,
     mqtt: str | None,
     starts: bool,
+    accepts_weaker_privacy: bool,
     seed: int | None,  # noqa: ARG001 - every command accepts --seed
     as_json: bool,
 ) -> int:
@@ -83,7 +97,7 @@ def join(
     elif bundle is not None:
         if roles or buses:
             raise InputError([Finding("--role, --bus", "are for the request", "leave them out")])
-        entries = install_bundle(folder, bundle)
+        entries = install_bundle(folder, bundle, accepts_weaker_privacy=accepts_weaker_privacy)
     else:
         if starts or mqtt:
             option, advice = "--up" if starts else "--mqtt", "first send the request"
@@ -96,7 +110,7 @@ def join(
             click.echo(f"wrote {path}: send it to the operator (`init --request` or `member add`)")
             click.echo(f"private keys stay in {folder / 'keys'}; give them to nobody")
         return 0
-    _show_parties(trusted, party_keys(folder))
+    _show_parties(folder, trusted)
     if mqtt:
         _connect_devices(folder, [entry.node for entry in entries if entry.role == "site"], mqtt)
     write_services(folder, [entry.node for entry in entries], folder.absolute())
@@ -108,8 +122,11 @@ def join(
     return run_host(folder, (), lambda text: click.echo(text, err=True))
 
 
-def _show_parties(before: dict[str, str], after: dict[str, str]) -> None:
+def _show_parties(folder: Path, before: dict[str, str]) -> None:
     """Print the parties' key fingerprints when they are first trusted, and whenever they change."""
+    if read_deployment(folder / DEPLOYMENT).scheme == "masked":
+        click.echo("warning: under the scheme masked, others can see your schedules", err=True)
+    after = party_keys(folder)
     if after == before:
         return
     if before:

@@ -10,7 +10,13 @@ from veilgrid.deploy.daily.bulletin import Request
 from veilgrid.deploy.daily.transport import call_operator
 from veilgrid.deploy.members.add_device import add_device
 from veilgrid.deploy.members.invitations import VALID_DAYS, encode_invitation
-from veilgrid.deploy.members.membership import add_member, invite_members, remove_member
+from veilgrid.deploy.members.membership import (
+    add_member,
+    has_joined_before,
+    invite_members,
+    remove_member,
+    unused_name,
+)
 from veilgrid.deploy.node.supervise import local_node_files
 from veilgrid.deploy.settings import Settings, read_settings
 from veilgrid.errors import Finding, InputError
@@ -52,8 +58,14 @@ def invite(
     Example:
       veilgrid member invite dso home-2 home-3
     """
-    buses_by_name = {name: buses} if name else {bus: (bus,) for bus in buses}
+    buses_by_name = {name: buses} if name else {unused_name(folder, bus): (bus,) for bus in buses}
     invitations = invite_members(folder, buses_by_name, time.time() + 86_400 * valid_days)
+    if name and has_joined_before(folder, name):
+        click.echo(
+            f"warning: {name} was a member before, and its account continues; "
+            "give a new tenant another --name",
+            err=True,
+        )
     tokens = {invitation.name: encode_invitation(invitation) for invitation in invitations}
     if as_json:
         click.echo(json.dumps({"invitations": tokens}))

@@ -4,6 +4,7 @@ File names and configuration keys call the daily inputs the *bulletin*, and the 
 the secure computation the *register*.
 """
 
+import contextlib
 import hashlib
 import json
 import re
@@ -18,7 +19,7 @@ from veilgrid.deploy.daily.bulletin import Bulletin, DayInputs
 from veilgrid.deploy.gate_closure import Turn
 from veilgrid.deploy.next_day import REGISTER, with_keys
 from veilgrid.deploy.settings import DEPLOYMENT, DeploymentFile, Settings, read_deployment
-from veilgrid.errors import SetupError
+from veilgrid.errors import ConfigError, SetupError
 from veilgrid.pki import write_private
 
 BULLETINS: Final = "bulletins"
@@ -57,11 +58,7 @@ def announced_deployment(settings: Settings, inputs: DayInputs) -> DeploymentFil
         The parties, the threshold or something else on which privacy depends has changed.
     """
     announced = load(inputs.directory, DeploymentFile, f"the operator's {DEPLOYMENT}")
-    _check_announced(settings, announced)
-    return announced
 
-
-def _check_announced(settings: Settings, announced: DeploymentFile) -> None:
     def trusted(deployment: DeploymentFile) -> tuple[object, ...]:
         keys = [(p.node, p.role, p.verify_key) for p in deployment.process if p.role != "site"]
         return keys, deployment.scheme, deployment.degree, deployment.attested, deployment.ledger
@@ -74,6 +71,7 @@ def _check_announced(settings: Settings, announced: DeploymentFile) -> None:
     for entry in announced.process:
         if not re.fullmatch("[0-9a-f]{64}", entry.verify_key):
             raise SetupError(f"the operator announces a malformed signing key for {entry.node}")
+    return announced
 
 
 def membership_changes(
@@ -84,13 +82,7 @@ def membership_changes(
     The operator decides who is a member. A site with a new key may be impersonated by the operator,
     in which case its input would not help to hide the others in a sum.
     """
-    earlier = (
-        load_record(settings, run_id, Bulletin) for run_id in earlier_turns(settings, turn)[::-1]
-    )
-    last = next(filter(None, earlier), None)
-    previous = settings.deployment
-    if last is not None:
-        previous = load(last.inputs.directory, DeploymentFile, f"the operator's {DEPLOYMENT}")
+    previous = _previous_membership(settings, turn)
     old, new = (
         {entry.node: entry.verify_key for entry in deployment.process if entry.role == "site"}
         for deployment in (previous, announced_deployment(settings, inputs))
@@ -105,27 +97,40 @@ def membership_changes(
     return notices, warnings
 
 
+def _previous_membership(settings: Settings, turn: Turn) -> DeploymentFile:
+    """Return the membership of the last run whose inputs were accepted, or the installed one."""
+    for run_id in reversed(earlier_turns(settings, turn)):
+        if (earlier := load_record(settings, run_id, Bulletin)) is not None:
+            with contextlib.suppress(ConfigError, SetupError):
+                return announced_deployment(settings, earlier.inputs)
+    return settings.deployment
+
+
 def settings_for_run(settings: Settings, turn: Turn, bulletin: Bulletin) -> Settings:
     """Return the settings of a run, with the membership and public parameters published for it.
 
     The session name is a digest of the membership file, which names the parameters' digest. So
     processes to which the operator has sent different daily inputs do not talk to each other.
     """
-    announced_deployment(settings, bulletin.inputs)
+    announced = announced_deployment(settings, bulletin.inputs)
     path = settings.state_folder / BULLETINS / turn.slug / DEPLOYMENT
-    keys = {
-        "register": json.dumps(REGISTER),
-        "register_sha256": json.dumps(hashlib.sha256(bulletin.register).hexdigest()),
-        "run": str(settings.deployment.run),
+    local_values = {
+        "register": REGISTER,
+        "register_sha256": hashlib.sha256(bulletin.register).hexdigest(),
+        "run": settings.deployment.run,
     }
+    keys = {key: json.dumps(value) for key, value in local_values.items()}
     digest = hashlib.sha256(msgspec.msgpack.encode(bulletin)).hexdigest()
     text = f"# bulletin {digest}\n{with_keys(bulletin.inputs.directory, keys)}"
     _write(path.with_name(REGISTER), bulletin.register)
     _write(path, text.encode())
     deployment = read_deployment(path)
     # Replacing a line of crafted TOML can change the meaning of the others, so check what is used.
-    _check_announced(settings, deployment)
+    if deployment != msgspec.structs.replace(announced, **local_values):
+        raise SetupError(f"the operator's {DEPLOYMENT} hides other parties, members or settings")
     me = next(entry for entry in deployment.process if entry.node == settings.me.node)
+    # The operator must not choose the address on which this process listens.
+    me = msgspec.structs.replace(me, host=settings.me.host, port=settings.me.port)
     return replace(settings, me=me, deployment=deployment, deployment_path=path, turn=turn)
 
 

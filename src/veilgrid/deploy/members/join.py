@@ -36,11 +36,12 @@ def join_with_invitation(folder: Path, invitation: MemberInvitation) -> list[Pro
         raise Unreachable(f"{error}; {advice}") from None
     if response.error:
         raise InputError([Finding("--invitation", f"was rejected: {response.error}")])
-    return install_bundle(folder, response.bundle)
+    return install_bundle(folder, response.bundle, requires_sealed=True)
 
 
 def _has_another_operator(folder: Path, invitation: MemberInvitation) -> bool:
     if not (folder / DEPLOYMENT).exists():
         return False
-    keys = {entry.verify_key for entry in read_deployment(folder / DEPLOYMENT).process}
+    processes = read_deployment(folder / DEPLOYMENT).process
+    keys = {entry.verify_key for entry in processes if entry.role == "operator"}
     return invitation.operator_key.hex() not in keys

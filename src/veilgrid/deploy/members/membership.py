@@ -6,6 +6,7 @@ takes it over. A new member receives a *bundle*: an archive with its certificate
 
 import contextlib
 import fcntl
+import itertools
 from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
 
@@ -71,6 +72,20 @@ def invite_members(
             _issue_invitation(folder, deployment, name, buses, expires_s)
             for name, buses in buses_by_name.items()
         ]
+
+
+def unused_name(folder: Path, bus: str) -> str:
+    """Return the default name of a bus's new member, which no earlier member has had.
+
+    Bills identify a member by name and bus, so a reused name would merge two tenancies.
+    """
+    names = itertools.chain([bus], (f"{bus}.{number}" for number in itertools.count(2)))
+    return next(name for name in names if not has_joined_before(folder, name))
+
+
+def has_joined_before(folder: Path, name: str) -> bool:
+    """Return whether a present or former member has this name."""
+    return is_valid_name(name) and (folder / REQUESTS / f"{name}{REQUEST}").exists()
 
 
 def _issue_invitation(
