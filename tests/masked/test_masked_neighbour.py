@@ -211,7 +211,7 @@ def test_the_operator_runs_each_coordination(monkeypatch: pytest.MonkeyPatch) ->
     monkeypatch.setattr("veilgrid.masked.variants.masked_consensus.PUBLISHED", SHORT)
     result = plan_day(SIX.day(), "masked", randomness=SeededRandomness(1), coordination="neighbour")
     assert result.is_as_wanted
-    with pytest.raises(InputError, match="not coordinated in this way"):
+    with pytest.raises(InputError, match="has no such variant"):
         plan_day(SIX.day(), "central", coordination="neighbour")
 
 
