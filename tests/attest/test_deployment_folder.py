@@ -139,7 +139,7 @@ def test_broken_rules_across_entries_are_found_all_at_once(made: Path, tmp_path:
     with pytest.raises(ConfigError) as caught:
         read_deployment(tmp_path / "deployment.toml")
     output = str(caught.value)
-    parts = ("format", "degree", "47001 is taken", "stands there twice", "64 hex", "bus c belongs")
+    parts = ("format", "degree", "47001 is taken", "is listed twice", "64 hex", "bus c belongs")
     assert [part for part in parts if part not in output] == []
     assert len(caught.value.findings) == len(parts)
 

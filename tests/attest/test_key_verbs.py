@@ -156,7 +156,7 @@ def test_show_names_what_is_wrong_and_shows_no_secret(folder: Path) -> None:
     assert "read by others" in problems["party-1"]
     assert "not the key" in problems["party-2"]
     assert "does not name party party-3" in problems["party-3"]
-    assert "vouches for another" in problems["party-3"]
+    assert "names another signing key" in problems["party-3"]
     assert "operator.key is missing" in problems["operator"]
     assert problems["site-1"] == ""
     done = called("key", "show", folder)
