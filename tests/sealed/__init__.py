@@ -1,1 +1,1 @@
-"""Tests of a sealed day: its parts on plain numbers, whole days on shares, and its liars."""
+"""Tests of a sealed day: its parts in cleartext, whole days on shares, and attacks on it."""

@@ -64,7 +64,7 @@ def test_a_plan_without_a_power_flow_solution_is_rejected_and_the_day_ends(
 
 
 def check_in_cleartext(scenario: Scenario, demand: tuple[np.ndarray, np.ndarray]) -> dict[str, Any]:
-    """Check demands as the committee does, but in cleartext."""
+    """Check demands as the parties do, but in cleartext."""
     day = scenario.day()
     mpc, params = Plain(), PublicDay.of(day, Limits.of(scenario.network)).register
     shared = [mpc.constant(power_steps(part).ravel().tolist()) for part in demand]

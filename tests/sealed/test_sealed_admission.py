@@ -104,7 +104,7 @@ def test_all_processes_with_valid_evidence_take_part(tmp_path: Path) -> None:
 
 
 def test_sites_with_another_program_are_treated_as_silent(tmp_path: Path) -> None:
-    """A changed edge device must not take part; the others' day goes on without it."""
+    """A changed edge device must not take part; the day continues without it."""
     world = World(tmp_path, {SITES: OTHER})
     world.run()
     result = world.outcomes[SITES][0]

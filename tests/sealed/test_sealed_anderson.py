@@ -91,7 +91,7 @@ def test_invalid_inner_products_give_bounded_coefficients(rows: list[list[float]
 
 
 def test_the_safeguard_uses_the_step_after_a_mixing() -> None:
-    """With the step before it, bad mixings would stay and days would take six times as long."""
+    """With the residual before it, bad mixings would stay and days would take six times as long."""
     scenario = small(2)
     schedule = TaskSchedule.of(PublicDay.of(scenario.day(), Limits.of(scenario.network)))
     schedule.advance({})

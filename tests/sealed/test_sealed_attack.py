@@ -72,7 +72,7 @@ def test_a_refusing_site_is_named_and_the_others_still_get_a_plan(honest: DayPla
 def test_a_wrong_share_in_any_task_aborts_with_its_party_as_a_suspect(
     task: int, place: int
 ) -> None:
-    """In the bids, an answer or a later state, no value that a party altered is revealed."""
+    """In the bids, a solution or a later state, no value that a party altered is revealed."""
     limits = Limits.of(DAY.network)
     deviant = (NodeId("party-3"), task, place)
     ended = run_with_adversary(DAY, limits, SeededRandomness(5), deviant=deviant)
@@ -82,7 +82,7 @@ def test_a_wrong_share_in_any_task_aborts_with_its_party_as_a_suspect(
 
 NARROW = small(2, rating=0.25).day()
 OIL = 4
-"""The site without whose flexibility no plan keeps the rating of NARROW's first branch."""
+"""The site without whose flexibility no plan meets the rating of NARROW's first branch."""
 
 
 @pytest.fixture(scope="module")

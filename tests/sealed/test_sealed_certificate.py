@@ -125,7 +125,7 @@ def prepared_of(scenario: Scenario) -> Prepared:
 
 
 def test_cost_gap_payments_and_costs_equal_those_in_floating_point(prepared: Prepared) -> None:
-    """The committee's amounts are those that the sites pay."""
+    """The parties' amounts are those that the sites pay."""
     certificate, day, unit = prepared.certified(), prepared.day, prepared.public.register.unit
     assert not any(certificate.failed)
     assert certificate.exceeded == ()

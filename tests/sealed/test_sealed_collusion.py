@@ -42,7 +42,7 @@ def test_an_honest_party_that_has_lost_its_key_exposes_no_seed_to_a_corrupt_one(
         return event
 
     world = RoutedWorld(1, party_count=party_count, route=tap)
-    world.step()  # The first party announces its key of the day.
+    world.step()  # The first party announces its ephemeral key.
     forgetful, group = world.machines[FIRST], world.machines[SITES]
     mailbox = forgetful._mailboxes[0]
     mailbox._boxes.clear()
@@ -77,7 +77,7 @@ def test_a_party_that_gave_up_does_not_rejoin_the_day_without_its_key(party_coun
 
 @pytest.mark.parametrize("party_count", [3, 4])
 def test_two_rosters_cannot_make_honest_parties_end_a_task_differently(party_count: int) -> None:
-    """A site gives its input to one party, and the corrupt party sends two rosters about it.
+    """A site gives its input to one party, and the corrupt party sends two lists of inputs.
 
     One honest party would call the input missing and the other one contradictory. If the corrupt
     party then withheld its notice, no site would see a quorum, and all would be excluded as silent.

@@ -151,9 +151,9 @@ def test_a_party_that_crashes_repeatedly_is_named_and_ends_the_day() -> None:
 
 
 def lose_sites(world: World, *, is_idle: bool) -> None:
-    """Kill the process of sites and start it again, before or after its silence is noticed."""
+    """Kill the site process and start it again, before or after its silence is noticed."""
     victim = world.kill(SITES)
-    while is_idle and world.queue:  # What is under way to it is lost with it.
+    while is_idle and world.queue:  # Messages in transit to it are lost too.
         world.step()
     world.restart_sites(victim)
 
@@ -332,7 +332,7 @@ def test_a_finished_party_still_answers_retransmission_requests() -> None:
 
 
 def test_sites_are_waited_for_while_a_starved_party_asks_twice() -> None:
-    """One party withholds its last message from another, and the first answer is lost.
+    """One party withholds its last message from another, and the first retransmission is lost.
 
     The sites wait for the starved party's notice, and the third must not time out on them.
     """
@@ -382,7 +382,7 @@ def test_a_process_that_crashed_before_bidding_learns_the_state_of_the_day(
     outcome = world.outcomes[SITES][0]
     if is_over:
         assert isinstance(outcome, Stopped)
-        assert "while this process was away" in outcome.reason
+        assert "while this process was down" in outcome.reason
     else:
         assert (outcome.public["status"], outcome.public["excluded"]) == ("converged", {})
     assert world.outcomes[AGENT_NODE][0].public["status"] == "converged"

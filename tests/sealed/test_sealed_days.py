@@ -165,7 +165,7 @@ def test_a_day_without_flexible_devices_is_certified_at_once() -> None:
 
 
 def test_a_day_without_flexible_devices_that_exceeds_a_limit_is_explained() -> None:
-    """Such a day has no ADMM step whose length could be computed, which must not crash."""
+    """Such a day has no ADMM residual that could be computed, which must not crash."""
     scenario = replace(small(2, rating=0.5), devices=())
     day, limits = scenario.day(), Limits.of(scenario.network)
     ended = run_day(day, limits)

@@ -25,7 +25,7 @@ TIMES = 2 * DAY.interval_count
 
 @pytest.mark.parametrize("amount", [2**60, -(2**125) // 3])
 def test_an_image_whose_square_wraps_around_stops_nobody(amount: int) -> None:
-    """The squared step can then be negative, and has no real square root."""
+    """The squared residual can then be negative, and has no real square root."""
     lie = on(ANSWER, plus(slice(TIMES + 1, None), amount))
     ended = run_day(DAY, LIMITS, {LIAR: lie}, settings=replace(SETTINGS, iteration_count_max=40))
     assert ended.excluded == {LIAR: "a number out of range"}
@@ -87,7 +87,7 @@ def test_no_honest_payment_is_out_of_range() -> None:
 
 
 def test_a_plan_that_exceeds_a_row_is_not_accepted_however_small_its_gap() -> None:
-    """Here any gap is small enough and answers may exceed rows, so only the certificate objects."""
+    """Here ADMM accepts any gap and any violation of a limit, so only the certificate objects."""
     scenario = small(2, low=0.98)
     scenario = replace(scenario, load_p_mw=1.5 * scenario.load_p_mw)
     settings = replace(SETTINGS, iteration_count_max=1, gap_max=1.0, excess_max=1.0)

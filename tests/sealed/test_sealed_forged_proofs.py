@@ -24,7 +24,7 @@ from veilgrid.sealed.proofs.optimality import SealedCertificate
 from veilgrid.sealed.site._local_solver import solve_best_responses
 
 SUN, STORE, GAS, OIL = 1, 2, 3, 4
-"""The buses with the sun, the battery and two generators."""
+"""The buses with the PV unit, the battery and two generators."""
 
 
 @pytest.fixture(scope="module")
@@ -267,7 +267,7 @@ HIDDEN = 2.0**-9
 
 
 def contradiction(day: Day) -> tuple[Day, dict[str, Any], dict[str, Any]]:
-    """Return a day on which one row of the store misses its bound by less than the tolerance.
+    """Return a day on which a storage constraint misses its bound by less than the tolerance.
 
     All variables of this row are fixed, so its multiplier can be arbitrarily large.
     """

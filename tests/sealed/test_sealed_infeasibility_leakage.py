@@ -157,7 +157,7 @@ def test_extremes_are_revealed_too_coarsely_to_be_equations(is_coarse: bool) -> 
     assert opened["loading_max"] == round(opened["loading_max"], 3)
     assert opened["loading_max"] == pytest.approx(exact.loading_max, abs=1e-3)
     equations = extreme_equations(day, opened, demands)[0 if is_coarse else 1]
-    views: Any = SimpleNamespace(public=SimpleNamespace(register=params))
+    views: Any = SimpleNamespace(public=PublicDay.of(day, limits))
     _, others = attack_equations(day, views, GAS, equations, demands, "test")
     mixed = next(row for row in others if "its branch adds" in row.quantity)
     assert mixed.share_recovered == (0.0 if is_coarse else 1.0), mixed

@@ -96,7 +96,7 @@ def test_a_sites_prices_reveal_the_others_total_only_to_the_quantisation_step(
 def test_raising_the_penalties_does_not_reveal_the_total_more_precisely(
     monkeypatch: pytest.MonkeyPatch, at: int, stiffness: float
 ) -> None:
-    """Prices then move more per megawatt, so unchanged steps would reveal 16 times as much.
+    """Prices then move more per megawatt, so the same resolution would reveal 16 times as much.
 
     The parties balance the penalties on shares and check sites that stall. The test grants the
     attacker the best case anyway: every balancing raises the penalties, and it is never checked.
@@ -121,7 +121,7 @@ def test_raising_the_penalties_does_not_reveal_the_total_more_precisely(
         rigid = [site.load_p for bus, site in enumerate(day.sites) if bus not in day.flexible]
         return group, sum(states) / 2.0**POWER_BITS + sum(rigid)
 
-    # The test aims on behalf of the attacker, which would have to guess this well.
+    # The test computes the ideal false state, which a real attacker would have to guess.
     group, others = played()
     assert (group.schedule.registers[at].stiffness == stiffness).all()
     inverse_penalty = float(first.inverse_penalty_p.sum()) / stiffness

@@ -292,7 +292,7 @@ def test_an_operator_does_not_get_a_false_record() -> None:
 
 
 class FalseAtLast(SealedOperator):
-    """An operator that proposes payments that nobody pledged."""
+    """An operator that proposes payments to which nobody committed."""
 
     def _propose(self, proposal: ProposeIteration) -> list[Effect]:
         changed = {"digest": FALSE} if proposal.is_last else {}
@@ -537,7 +537,7 @@ def test_a_restarted_operator_and_validators_finish_the_record(after: str) -> No
 
 @pytest.mark.parametrize("after", [Proved, SiteOutcome, ClientRecord])
 def test_restarted_sites_make_the_same_pledges(after: type) -> None:
-    """They crash before learning their payments, before pledging, and while writing."""
+    """They crash before learning their payments, before committing to them, and while writing."""
     world = World()
     while not any(isinstance(record, after) for record in world.journals.get(SITES, [])):
         assert world.step()
@@ -562,7 +562,7 @@ def test_restarted_sites_make_the_same_pledges(after: type) -> None:
 
 
 def test_messages_of_another_day_do_not_count() -> None:
-    """Yesterday's pledge is validly signed under the same key, and so are the reports."""
+    """Yesterday's commitment is validly signed under the same key, and so are the reports."""
     ledger, reports = agreement(), Words("small", [NodeId("party-1"), NodeId("party-2")], 1)
     pledge = sign_pledge("small", "a", 7, b"salt", SIGNERS["sites"])
     assert is_genuine(pledge, ledger)

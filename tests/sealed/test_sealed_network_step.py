@@ -89,7 +89,7 @@ def check(params: Register, state: np.ndarray, start: ActiveSet | None = None) -
     network, target = oracle(params, state)
     assume(not network.unmet())
     result = project(params, state, start)
-    assume(result.passes <= PASSES_MAX)  # A test below covers the steps that do not settle.
+    assume(result.passes <= PASSES_MAX)  # A test below covers the steps that do not converge.
     inverse_penalty = np.concatenate([params.inverse_penalty_p, params.inverse_penalty_q])
     prices = prices_of(result)
     best = np.concatenate([target.target_p, target.target_q])
@@ -197,7 +197,7 @@ def test_exceeded_rows_are_those_that_floating_point_finds(network: Network, see
 def test_states_far_beyond_the_network_still_give_possible_prices(
     network: Network, seed: int, passes: int
 ) -> None:
-    """If the active set does not settle, the prices must still be within their bounds."""
+    """If the active set does not converge, the prices must still be within their bounds."""
     params, state = random_case(network, seed, 3.0)
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(step, "PASSES_MAX", passes)
@@ -212,7 +212,7 @@ def test_states_far_beyond_the_network_still_give_possible_prices(
 
 @pytest.mark.parametrize("steps", [0.0, 0.9, -0.9, 2.5, -2.5])
 def test_coarse_prices_move_by_whole_steps_towards_the_exact_ones(steps: float) -> None:
-    """On a fixed grid a settled price would jump, and days with tight limits would not end."""
+    """On a fixed grid a converged price would jump, and days with tight limits would not end."""
     tree = open_scenario("six-bus").network.tree
     limits = Limits(tree=tree, squared_min=None, squared_max=None)
     params = register_of(limits, np.array([1.0]), np.array([0.0]), np.full(12, 0.01))

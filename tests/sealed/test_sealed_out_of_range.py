@@ -33,7 +33,7 @@ def mine() -> Iterator[LocalSites]:
 
 
 def test_an_honest_state_stays_within_range_wherever_a_mixing_leads(mine: LocalSites) -> None:
-    """Otherwise the committee would reject it as out of range and blame an honest site."""
+    """Otherwise the parties would reject it as out of range and blame an honest site."""
     mine.demand = np.ones((2, len(mine.own), 2))
     mine.set_first_state()
     mine.demand = mine.demand + 1.0

@@ -94,7 +94,7 @@ def test_voltages_of_a_bus_and_its_parent_would_reveal_the_demand_of_a_leaf(
 
 @pytest.mark.parametrize("is_coarse", [True, False])
 def test_exact_differences_would_reveal_a_branch_flow(is_coarse: bool) -> None:
-    """Losses of one branch are far below a step."""
+    """Losses of one branch are far below the rounding step."""
     day = REFUSED.day()
     tree, demands = day.network.tree, day.demands(day.load_only)
     exact, linear = ac_flow(tree, *demands).magnitude ** 2, flows(tree, *demands).voltage_squared
@@ -120,7 +120,7 @@ def test_signs_that_follow_one_site_leak_its_load(refused: tuple[Day, RecordedVi
     high = np.arange(8) // 2 % 2 == 0
     site = replace(day.sites[GAS], load_p=np.where(high, 0.4, 0.1))
     sites = tuple(site if bus == GAS else entry for bus, entry in enumerate(day.sites))
-    plan = SimpleNamespace(setpoints=day.load_only)
+    plan = replace(views.coordination, setpoints=day.load_only)
     reported = {"stiffer": np.flatnonzero(high).tolist(), "softer": []}
     seen = replace(views, coordination=plan, opened=[reported])
     (row,) = attack_signs(replace(day, sites=sites), seen, GAS)

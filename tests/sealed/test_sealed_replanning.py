@@ -38,7 +38,7 @@ REFUSED = replace(small(2, low=0.98), load_p_mw=1.2 * small(2).load_p_mw)
 
 
 def shown_of(day: Day, limits: Limits, demand: tuple[np.ndarray, np.ndarray]) -> dict[str, Any]:
-    """Check demands as the committee does, but in cleartext."""
+    """Check demands as the parties do, but in cleartext."""
     mpc, params = Plain(), PublicDay.of(day, limits).register
     shared = [mpc.constant(power_steps(part).ravel().tolist()) for part in demand]
     result = mpc.run(electrical_check(mpc, params, *shared, is_shown=True))

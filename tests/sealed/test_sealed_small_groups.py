@@ -27,8 +27,8 @@ def test_a_rating_that_one_or_two_sites_can_reach_is_reported() -> None:
     site = day.sites[4]
     demands = site.load_p - np.array([[0.0], [0.5]])  # Its generator can run at half a megawatt.
     assert groups["d"].loading > np.abs(demands).max() / 0.3
-    assert "what this site draws" in str(groups["d"])
-    assert "each of them the other's part" in str(groups["c"])
+    assert "this site's demand" in str(groups["d"])
+    assert "each of them learns the other's" in str(groups["c"])
 
 
 def test_a_rating_that_nobody_can_reach_is_not_reported() -> None:

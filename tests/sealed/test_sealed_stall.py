@@ -120,7 +120,8 @@ def test_a_stalling_site_is_excluded_within_twice_the_honest_iterations(
 def test_false_inner_products_cannot_be_reported_and_false_images_are_found() -> None:
     """A site could stall six-bus undetected if it reported inner products itself.
 
-    Its images are its only influence on the products. The honest day takes more than 30 iterations.
+    Its updated states are its only influence on the products. The honest day takes more than 30
+    iterations.
     """
     day = open_scenario("six-bus").day()
     length, lengths = 2 * day.interval_count, set()

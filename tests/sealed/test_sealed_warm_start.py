@@ -43,7 +43,8 @@ def test_an_incompatible_warm_start_is_reported_and_ignored(first) -> None:
     others = replace(start, names=("x", *start.names[1:]))
     without = replace(start, last_states=msgspec.structs.replace(start.last_states, own=[1]))
     based = replace(start, base_mva=10.0 * start.base_mva)
-    cases = ((start, longer, "intervals"), (others, day, "other sites"), (without, day, "other"))
+    differ = "flexible sites differ"
+    cases = ((start, longer, "intervals"), (others, day, differ), (without, day, differ))
     for misfit, other_day, reason in (*cases, (based, day, "base")):
         assert reason in (misfit.misfit(other_day) or "")
         assert Start.fitted(misfit, other_day) is None

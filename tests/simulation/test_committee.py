@@ -524,7 +524,7 @@ def test_no_adversary_gets_a_wrong_result_accepted_under_network_faults() -> Non
 
 
 def test_lost_evidence_never_convicts_an_honest_party() -> None:
-    """A two-faced party corrupts honest messages, and parties without proof report silence."""
+    """An equivocating party corrupts honest messages, and parties without proof report silence."""
     assert trial(366) == "two faces"  # found by a sweep of 400 seeds
 
 

@@ -148,7 +148,7 @@ def test_a_failing_sweep_reports_seed_commit_and_command() -> None:
 
 
 def test_the_nightly_sweep_is_large_enough() -> None:
-    """`make nightly` runs 10,000 seeds and a million steps against the twins adversary."""
+    """`make nightly` runs 10,000 seeds and a million steps against an equivocating replica."""
     from tests.support import ledger_sweep
 
     recipe = (ROOT / "Makefile").read_text(encoding="utf-8")

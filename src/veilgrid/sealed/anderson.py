@@ -1,13 +1,17 @@
 """Anderson acceleration of a sealed day, decided from public inner products [sealed 4.4].
 
-The steps are those of :class:`veilgrid.coordination.anderson.GuardedAnderson`. The parties compute
-the inner products on shares, and every site applies the resulting public coefficients to its own
-past. The parties use the same coefficients to check the sites, so all arithmetic here gives the
-same bits on every processor.
+The algorithm is that of :class:`veilgrid.coordination.anderson.GuardedAnderson`. The parties
+compute the inner products on shares, and every site applies the resulting public coefficients to
+its own history. The parties use the same coefficients to check the sites, so all arithmetic here
+gives the same bits on every processor.
 
-Terms: iteration ``k`` starts at an iterate ``x[k]``, called its *point*, which is usually the state
-of the iteration before. One plain ADMM update ``g`` maps it to the *image* ``u[k] = g(x[k])``.
-Their difference, the fixed-point residual, is the *step*.
+Iteration ``k`` begins at the *start state* ``x[k]``, which is usually the result of the iteration
+before. One ADMM update ``g`` without acceleration maps it to the *updated state* ``u[k] =
+g(x[k])``. Their difference is the fixed-point *residual*. A *mixing* replaces the updated state by
+a combination of past ones, and a safeguard undoes it if the residual then grows.
+
+In the `sealed` scheme, sites secret-share their data among computing parties, which plan a day by
+ADMM under MPC.
 """
 
 import math
@@ -23,7 +27,7 @@ from veilgrid.coordination.public.public_parameters import FACTOR_BITS, factors
 from veilgrid.grid.network import Floats
 
 REGULARISATION: Final = 1e-10
-"""Ridge on the Gram matrix, relative to the mean squared step."""
+"""Ridge on the Gram matrix, relative to the mean squared residual."""
 
 WEIGHT_MAX: Final = 2.0**20
 """Larger mixing weights come only from a matrix that is not a Gram matrix, and are discarded."""
@@ -31,9 +35,10 @@ WEIGHT_MAX: Final = 2.0**20
 
 @dataclass(frozen=True, slots=True)
 class Mixture:
-    """The next state as a linear combination of past images and steps.
+    """The next state as a linear combination of past updated states and residuals.
 
-    The state is ``u[base] + sum(a * (u[k] - u[base]) + b * step[k])``.
+    The state is ``u[base] + sum(a * (u[k] - u[base]) + b * residual[k])``. The parties compare the
+    ``repr`` of this class, so its name and fields are part of the protocol.
 
     Attributes
     ----------
@@ -47,7 +52,7 @@ class Mixture:
     terms: tuple[tuple[int, int, int], ...] = ()
 
     def apply(self, points: Mapping[int, Floats], images: Mapping[int, Floats]) -> Floats:
-        """Return the state, given points and images by iteration."""
+        """Return the state, given the start states and updated states by iteration."""
         base = images[self.base]
         move = sum(a * (images[k] - base) + b * (images[k] - points[k]) for k, a, b in self.terms)
         return np.asarray(base + move / 2.0**FACTOR_BITS)
@@ -59,14 +64,14 @@ class MixingRule:
     Parameters
     ----------
     memory : >= 1
-        Number of past steps that are mixed; 1 turns acceleration off.
+        Number of past iterations that are mixed; 1 turns acceleration off.
     interval : >= 1
         Iterations from one mixing to the next.
 
     Attributes
     ----------
     window
-        The consecutive iterations whose steps are remembered.
+        The consecutive iterations whose residuals are remembered.
     """
 
     def __init__(self, memory: int, interval: int) -> None:
@@ -86,12 +91,12 @@ class MixingRule:
 
     @property
     def is_striding(self) -> bool:
-        """True if the iteration drifts, so that steps along the drift are extrapolated."""
+        """True if the iteration drifts, so that the residual is extrapolated along the drift."""
         return self._stretch > 1.0
 
     @property
     def is_safeguard_due(self) -> bool:
-        """True if the next step decides whether the safeguard undoes the last mixing."""
+        """True if the next residual decides whether the safeguard undoes the last mixing."""
         return self._mixed_at is not None
 
     @property
@@ -111,40 +116,45 @@ class MixingRule:
         return Mixture(iteration)
 
     def apply_safeguard(self, square: float) -> None:
-        """Apply the safeguard: undo the last mixing if the squared step after it is much longer."""
+        """Undo the last mixing if the squared residual after it is much larger than before."""
         if math.sqrt(max(square, 0.0)) > GROWTH_MAX * self._residual:
             self._undo_to = self._mixed_at
         self._mixed_at = None
 
     def learn(self, steps: Sequence[Sequence[float]], hops: Sequence[Sequence[float]]) -> None:
-        """Record one row of inner products for each iteration of :attr:`unmeasured`.
+        """Record one row of inner products for each of :attr:`pending_iterations`.
 
-        A row of ``steps`` pairs that iteration with the window up to itself. A *hop* is the
-        difference of an image from the one before, so rows of ``hops`` lack the window's first.
+        A row of ``residual_products`` pairs that iteration's residual with those of the window up
+        to itself. ``difference_products`` holds the same for the differences of consecutive updated
+        states, so its rows lack the first iteration of the window.
         """
-        for k, step_row, hop_row in zip(self.unmeasured, steps, hops, strict=True):
+        for k, residual_row, difference_row in zip(self.unmeasured, steps, hops, strict=True):
             earlier = [j for j in self.window if j <= k]
-            self._steps |= {(j, k): value for j, value in zip(earlier, step_row, strict=True)}
-            self._hops |= {(j, k): value for j, value in zip(earlier[1:], hop_row, strict=True)}
+            self._steps |= {(j, k): value for j, value in zip(earlier, residual_row, strict=True)}
+            self._hops |= {
+                (j, k): value for j, value in zip(earlier[1:], difference_row, strict=True)
+            }
 
     def mix(self, iteration: int) -> Mixture:
-        """Return the next state of a due iteration whose inner products have been learned."""
+        """Return the next state of an iteration that is mixed, once its products are recorded."""
         if self._memory == 1 or not self.window or self._undo_to is not None:
             return Mixture(iteration)
         gram = _gram_matrix(self._steps, self.window)
         weights = _mixing_weights(gram)
         self._mixed_at, self._residual = iteration, math.sqrt(max(float(gram[-1, -1]), 0.0))
-        # The move from the newest image to the mixed one weighs each hop by the sum of the weights
-        # before it.
+        # The move from the newest updated state to the mixed one weighs each difference by the sum
+        # of the weights before it.
         distance = _norm(_gram_matrix(self._hops, self.window[1:]), np.add.accumulate(weights)[:-1])
         damping, self._stretch = safeguard_step(
             distance, _norm(gram, weights), self._residual, self._stretch
         )
-        stride = self._stretch if self.is_striding else 0.0
-        image_weights, step_weights = (
-            factors(scale * weights).tolist() for scale in (damping, stride)
+        extrapolation = self._stretch if self.is_striding else 0.0
+        state_weights, residual_weights = (
+            factors(scale * weights).tolist() for scale in (damping, extrapolation)
         )
-        return Mixture(iteration, tuple(zip(self.window, image_weights, step_weights, strict=True)))
+        return Mixture(
+            iteration, tuple(zip(self.window, state_weights, residual_weights, strict=True))
+        )
 
 
 def _gram_matrix(products: Mapping[tuple[int, int], float], iterations: Sequence[int]) -> Floats:
@@ -159,11 +169,11 @@ def _norm(gram: Floats, weights: Floats) -> float:
 
 
 def _mixing_weights(gram: Floats) -> Floats:
-    """Return weights that sum to one and minimise the mixed step; the newest step if none do."""
+    """Return weights that sum to one and minimise the mixed residual, else select the newest."""
     count = len(gram)
     with np.errstate(all="ignore"):
         ridge = gram / (added(np.diag(gram)) / count) + REGULARISATION * np.eye(count)
-        raw = added(inverse(ridge))
-        weights = raw / added(raw)
+        unnormalised = added(inverse(ridge))
+        weights = unnormalised / added(unnormalised)
     is_usable = bool(np.all(np.abs(weights) <= WEIGHT_MAX))
     return np.asarray(weights if is_usable else np.eye(count)[-1])

@@ -3,6 +3,11 @@
 A party receives the public parameters and its own key. A site process receives only its own sites'
 problems. The arguments are created by the program that starts the processes, which holds all data
 in a local run.
+
+In the `sealed` scheme, sites secret-share their data among computing parties, which plan a day by
+ADMM under MPC. The *settlement agent* collects and pays out the sites' payments. The *agreement*
+lists the day's participants, their keys and ``degree``, the number of parties that may be corrupt.
+A *price unit* is the highest tariff, rounded up to a power of two.
 """
 
 from collections.abc import Mapping, Sequence
@@ -67,7 +72,15 @@ class PackedAgreement(msgspec.Struct, frozen=True):
 
 
 class PartyArguments(msgspec.Struct, frozen=True):
-    """The startup arguments of a party's process."""
+    """The startup arguments of a party's process.
+
+    Attributes
+    ----------
+    public
+        The serialised public parameters of the day.
+    box_key
+        The party's long-term private key, with which it decrypts the sites' seeds.
+    """
 
     agreed: PackedAgreement
     public: bytes
@@ -84,6 +97,8 @@ class SiteArguments(msgspec.Struct, frozen=True):
         Each site's stand-alone plan, as float64 bytes.
     start
         The sites' final ADMM states of the previous day; ``None`` for a cold start.
+    salt_keys
+        The keys from which the sites derive the salts of their payment commitments.
     """
 
     agreed: PackedAgreement
@@ -121,14 +136,14 @@ def build_party(
     from veilgrid.mpc.session.workload import warm_up
 
     warm_up()
-    public = unpack_public(arguments.public)
+    public_day = unpack_public(arguments.public)
     agreement = arguments.agreed.agreement()
     return party_class(agreement)(
         me,
         agreement,
-        TaskSchedule.of(public),
-        public.shapes,
-        Tolerances.of(public),
+        TaskSchedule.of(public_day),
+        public_day.shapes,
+        Tolerances.of(public_day),
         box_key=Secret(arguments.box_key),
         signer=signer,
         verify_keys=verify_keys,
@@ -147,7 +162,7 @@ def build_sites(
     verify_keys: Mapping[NodeId, bytes],  # noqa: ARG001 - the transport knows the parties
 ) -> SiteGroup:
     """Build the sites of one process; this is the factory that the process calls."""
-    public = unpack_public(arguments.public)
+    public_day = unpack_public(arguments.public)
     sites = {bus: unpack_site(data) for bus, data in arguments.sites.items()}
     keys = {
         bus: SiteKeys(Signer(Secret(seed)), Secret(arguments.salt_keys[bus]))
@@ -156,9 +171,9 @@ def build_sites(
     return SiteGroup(
         me,
         arguments.agreed.agreement(),
-        TaskSchedule.of(public),
+        TaskSchedule.of(public_day),
         sites,
-        {bus: decode_doubles(x) for bus, x in arguments.plans_alone.items()},
+        {bus: decode_doubles(encoded) for bus, encoded in arguments.plans_alone.items()},
         keys=keys,
         randomness=randomness,
         executor=ThreadPoolExecutor(2),

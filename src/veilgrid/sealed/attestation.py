@@ -2,6 +2,10 @@
 
 There is no quorum that could agree on whom to admit. Before it takes part, each process verifies
 the others' evidence against its own policy, and it ignores the messages of those that it rejects.
+
+In the `sealed` scheme, sites secret-share their data among computing parties, which plan a day by
+ADMM under MPC. A state machine performs no I/O: ``handle`` takes an event and returns effects,
+which send a message, write to the journal, set a timer or output the outcome.
 """
 
 from collections import Counter
@@ -57,7 +61,7 @@ class AdmissionGate:
         assessor: Assessor,
         patience_ns: int,
     ) -> None:
-        invariant(me in keys, "a process's own key is among those of the day")
+        invariant(me in keys, "a process's own key is among the keys of the attested processes")
         self.machine, self._me, self._key = machine, me, keys[me]
         self._keys = {name: key for name, key in keys.items() if name != me}
         self._quote, self._assessor, self._timeout_ns = quote, assessor, patience_ns
@@ -79,8 +83,8 @@ class AdmissionGate:
                 return self._begin()
             case Received(sender, Challenge() as challenge) if sender in self._keys:
                 return self._answer_challenge(sender, challenge)
-            case Received(sender, Shown() as shown) if sender in self._keys:
-                return self._on_evidence(sender, shown)
+            case Received(sender, Shown() as response) if sender in self._keys:
+                return self._on_evidence(sender, response)
             case Received(sender, _) if sender in self._keys and sender not in self.admitted:
                 if sender not in self.refused and len(self._buffered[sender]) < BUFFERED_MAX:
                     self._buffered[sender].append(event)
@@ -138,7 +142,7 @@ class AdmissionGate:
         self._has_begun = True
         effects = self.machine.handle(TimerFired(START))
         early, self._early = self._early, []
-        return [*effects, *(e for event in early for e in self.machine.handle(event))]
+        return [*effects, *(effect for event in early for effect in self.machine.handle(event))]
 
 
 def attestation_peers(

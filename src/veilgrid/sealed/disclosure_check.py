@@ -38,9 +38,9 @@ class SmallGroup(NamedTuple):
         """Return the warning for the sites' owners."""
         peak = f"they can load it to {self.loading:.0%}"
         if len(self.sites) == 1:
-            leak = "everybody learns what this site draws"
+            leak = "everybody learns this site's demand"
         else:
-            leak = "everybody learns what they draw together, and each of them the other's part"
+            leak = "everybody learns their total demand, and each of them learns the other's"
         names = " and ".join(self.sites)
         return (
             f"branch to {self.branch}, behind it {names} ({peak}): where its rating binds, {leak}"
@@ -52,8 +52,8 @@ def small_groups(day: Day, fewest: int = GROUP_SIZE_MIN) -> list[SmallGroup]:
     tree, groups = day.network.tree, []
     has_demand = [bool(site.load_p.any()) or len(site.linear) > 0 for site in day.sites]
     for branch in np.flatnonzero(np.isfinite(tree.rating_pu)).tolist():
-        behind = tree.subtree[[branch]].indices.tolist()
-        members = sorted(bus for bus in behind if has_demand[bus])
+        downstream = tree.subtree[[branch]].indices.tolist()
+        members = sorted(bus for bus in downstream if has_demand[bus])
         if not 0 < len(members) < fewest:
             continue
         ranges = np.sum([_demand_range(day.sites[bus]) for bus in members], axis=0)
@@ -66,11 +66,11 @@ def small_groups(day: Day, fewest: int = GROUP_SIZE_MIN) -> list[SmallGroup]:
 
 
 def _demand_range(site: Site) -> Floats:
-    """Return a site's lowest and highest demand, (end, active or reactive, interval)."""
-    ends = []
-    for load, inject in ((site.load_p, site.inject_p), (site.load_q, site.inject_q)):
-        up, down = inject.maximum(0.0), inject.minimum(0.0)
-        lowest = load - up @ site.upper - down @ site.lower
-        highest = load - up @ site.lower - down @ site.upper
-        ends.append([lowest, highest])
-    return np.swapaxes(np.array(ends), 0, 1)
+    """Return a site's lowest and highest demand, (extreme, active or reactive, interval)."""
+    extremes = []
+    for load, injection in ((site.load_p, site.inject_p), (site.load_q, site.inject_q)):
+        positive, negative = injection.maximum(0.0), injection.minimum(0.0)
+        lowest = load - positive @ site.upper - negative @ site.lower
+        highest = load - positive @ site.lower - negative @ site.upper
+        extremes.append([lowest, highest])
+    return np.swapaxes(np.array(extremes), 0, 1)

@@ -1,4 +1,8 @@
-"""All keys of a sealed day, for runs in which one program starts every participant."""
+"""All keys of a sealed day, for runs in which one program starts every participant.
+
+In the `sealed` scheme, sites secret-share their data among computing parties, which plan a day by
+ADMM under MPC. The *settlement agent* collects and pays out the sites' payments.
+"""
 
 import hashlib
 from collections.abc import Mapping
@@ -13,7 +17,10 @@ from veilgrid.secret import Randomness, Secret
 from veilgrid.signature import Signer, Signs
 
 SITES: Final = NodeId("sites")
+"""The name of the process that runs all sites."""
+
 AGENT_NODE: Final = NodeId("payer")
+"""The name of the settlement agent's process."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -34,7 +41,17 @@ class SiteKeys:
 
 @dataclass(frozen=True)
 class Keys:
-    """The private keys of all participants of one day, for local runs."""
+    """The private keys of all participants of one day, for local runs.
+
+    Attributes
+    ----------
+    boxes, signers
+        The parties' decryption keys and signing keys, in order.
+    sites, site_seeds
+        By bus, each site's keys and the seed of its signing key.
+    agent
+        The settlement agent's signing key.
+    """
 
     boxes: tuple[PrivateKey, ...]
     signers: tuple[Signer, ...]
@@ -56,12 +73,12 @@ class Keys:
         )
 
     def agreement(self, name: bytes, degree: int, group: NodeId = SITES) -> Agreement:
-        """Return the public agreement on these keys."""
+        """Return the public list of participants and keys, with all sites in process ``group``."""
         return Agreement(
             name,
             tuple(NodeId(f"party-{number}") for number in range(1, len(self.boxes) + 1)),
             degree,
-            tuple(bytes(box.public_key) for box in self.boxes),
+            tuple(bytes(key.public_key) for key in self.boxes),
             {bus: keys.signer.verify_key for bus, keys in self.sites.items()},
             dict.fromkeys(self.sites, group),
             agent=AGENT_NODE,

@@ -1,4 +1,12 @@
-"""Messages, journal records and outcomes of the participants of a sealed day [sealed 4.1]."""
+"""Messages, journal records and outcomes of the participants of a sealed day [sealed 4.1].
+
+In the `sealed` scheme, sites secret-share their data among computing parties, which plan a day by
+ADMM under MPC. A *task* is one of the consecutive MPC computations that make up a day. A site's
+*bid* is its secret-shared optimisation problem, to which it commits at gate closure. An *attempt*
+is one run of the day's protocol; a timeout or a restart can begin another. The *settlement agent*
+collects and pays out the sites' payments. The *certificate* is the final check that the plan is
+feasible and optimal.
+"""
 
 import hashlib
 from collections.abc import Mapping
@@ -8,7 +16,7 @@ from typing import Any
 import msgspec
 
 from veilgrid.machine import NodeId
-from veilgrid.mpc.messages import Message as Inner
+from veilgrid.mpc.messages import Message as MpcMessage
 from veilgrid.mpc.messages import Submission
 
 
@@ -113,6 +121,8 @@ class DayOver(msgspec.Struct, frozen=True, tag="Over"):
     ----------
     task
         The number of the last task plus one.
+    public
+        The encoded public outputs of the whole day.
     own
         The masked private outputs of the last task for the receiver's sites.
     """
@@ -210,8 +220,8 @@ class BidsCommitted(msgspec.Struct, frozen=True, tag="Committed"):
     result
         The public output of that task.
     shown
-        The client, set and seed wherever this party could not decrypt a seed and another party
-        sent it privately.
+        The client, the set of parties that hold the seed, and the seed, wherever this party could
+        not decrypt a seed and another party sent it privately.
     """
 
     session: bytes
@@ -255,7 +265,7 @@ class AttemptResult(msgspec.Struct, frozen=True, tag=True):
     last_result
         The public output of the last task.
     bid_digests
-        The digest of each committed bid that counted, by bus.
+        The digest of each accepted bid, by bus.
     """
 
     over: DayOver
@@ -270,7 +280,7 @@ class FetchResult(msgspec.Struct, frozen=True, tag=True):
 
 
 Message = (
-    Inner
+    MpcMessage
     | Notice
     | Stopped
     | Again
@@ -291,12 +301,12 @@ class DayEnded(msgspec.Struct, frozen=True, tag=True):
     round_count
         The number of MPC communication rounds.
     trip_count
-        The number of messages on the critical path: one per round, plus one to and one from the
-        sites for each task in which they send input.
+        The number of one-way message delays on the critical path: one per round, plus one to and
+        one from the sites for each task in which they send input.
     over
         The notice for late participants, with the private outputs of all sites.
     spare
-        With four parties, the one that sat out the attempt that counts.
+        With four parties, the one that took no part in the successful attempt.
     """
 
     public: dict[str, Any]
@@ -346,7 +356,7 @@ class Agreement:
 
     def session(self, task: int) -> bytes:
         """Return a task's session identifier, which makes its messages invalid in any other."""
-        head = b"veilgrid sealed day %d:%s|%d" % (len(self.day), self.day, task)
+        label = b"veilgrid sealed day %d:%s|%d" % (len(self.day), self.day, task)
         if self.attempt:
-            head += b"|%d" % self.attempt
-        return hashlib.sha256(head).digest()
+            label += b"|%d" % self.attempt
+        return hashlib.sha256(label).digest()

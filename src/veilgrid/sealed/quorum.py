@@ -1,4 +1,8 @@
-"""The quorum rule: accept a value once ``degree + 1`` parties report it."""
+"""The quorum rule: accept a value once ``degree + 1`` parties report it.
+
+Up to ``degree`` computing parties may be corrupt, so one of any ``degree + 1`` is honest. The
+*agreement* lists the day's parties and ``degree``.
+"""
 
 from collections.abc import Mapping
 from typing import Final, TypeVar

@@ -3,6 +3,10 @@
 The file holds the day's name and everything that is public before gate closure
 (:class:`PublicDay`). With it, parties, validators and the settlement agent need no scenario, and a
 site process needs only its own data.
+
+In the `sealed` scheme, sites secret-share their data among computing parties, which plan a day by
+ADMM under MPC. A site's *shape* is the public structure of its problem: its dimensions and sparsity
+pattern.
 """
 
 from collections.abc import Collection, Iterator
@@ -24,15 +28,16 @@ from veilgrid.sealed.size_limits import check_size
 FORMAT: Final = 1
 
 _PART_DESCRIPTIONS: Final = {
-    "rows": "constraints of devices",
-    "columns": "constraints of devices",
-    "is_equality": "constraints of devices",
-    "has_lower": "which rows are bounded below",
-    "has_upper": "which rows are bounded above",
-    "reactive_rows": "which devices move reactive power",
-    "reactive_columns": "which devices move reactive power",
+    "rows": "the devices' constraints",
+    "columns": "the devices' constraints",
+    "is_equality": "the devices' constraints",
+    "has_lower": "which constraints are bounded below",
+    "has_upper": "which constraints are bounded above",
+    "reactive_rows": "which devices control reactive power",
+    "reactive_columns": "which devices control reactive power",
     "curved": "which devices have a quadratic cost",
 }
+"""For each attribute of a shape, the words with which a difference is reported."""
 
 
 class _File(msgspec.Struct, frozen=True, array_like=True):
@@ -65,13 +70,12 @@ class Registered:
         Raises
         ------
         ConfigError
-            Nothing is to be planned.
-        The scenario has no flexible devices, so there is nothing to plan.
+            The scenario has no flexible devices, so there is nothing to plan.
         """
         day = scenario.day()
         check_size(day)
         if not day.flexible:
-            problem = "no site has a choice"
+            problem = "the scenario has no flexible devices"
             raise ConfigError([Finding(scenario.name, problem, "there is nothing to plan")])
         public = PublicDay.of(day, Limits.of(day.network), SETTINGS)
         return cls(day.name, scenario.network.base_mva, public)
@@ -95,11 +99,12 @@ class Registered:
         ConfigError
             It is not a file of public parameters, or it has another version.
         """
-        advice = "the operator makes it anew with `veilgrid init --scheme sealed`"
+        advice = "the operator can create it again with `veilgrid init --scheme sealed`"
         try:
             file = msgspec.msgpack.decode(data, type=_File)
         except (msgspec.DecodeError, UnicodeDecodeError):
-            raise ConfigError([Finding(source, "is no register of a day", advice)]) from None
+            problem = "is not a file of public parameters"
+            raise ConfigError([Finding(source, problem, advice)]) from None
         if file.format != FORMAT:
             problem = f"has format {file.format}; this version of veilgrid reads {FORMAT}"
             raise ConfigError([Finding(source, problem, advice)])
@@ -117,29 +122,34 @@ def unfit(
     names = tuple(str(site.name) for site in day.sites)
     params = registered.public.register
     if names != registered.buses:
-        yield "its buses are not those of the register, or stand in another order"
+        yield "its buses or their order differ from the public parameters"
         return
     if day.horizon.interval_count != params.interval_count:
         count = day.horizon.interval_count
-        yield f"it has {count} intervals, the register {params.interval_count}"
+        yield f"it has {count} intervals, but the public parameters have {params.interval_count}"
         return
     if scenario.network.base_mva != registered.base_mva:
-        yield f"base_mva is {scenario.network.base_mva:g}, in the register {registered.base_mva:g}"
+        local_mva, public_mva = scenario.network.base_mva, registered.base_mva
+        yield f"base_mva is {local_mva:g}, but {public_mva:g} in the public parameters"
         return
     if day.name != registered.day:
-        yield f"it is called {day.name!r}, the registered day {registered.day!r}"
+        yield f"its name is {day.name!r}, but {registered.day!r} in the public parameters"
     for name, local, published in (("buy", day.buy, params.buy), ("sell", day.sell, params.sell)):
         mismatches = np.flatnonzero(~np.isclose(local, published, rtol=1e-9, atol=0.0))
         if len(mismatches):
-            yield f"tariff.csv, column {name}: other than registered in interval {mismatches[0]}"
+            problem = f"differs from the public parameters in interval {mismatches[0]}"
+            yield f"tariff.csv, column {name}: {problem}"
     for site, shape in zip(day.sites, registered.public.shapes, strict=True):
         if str(site.name) in own_buses:
             for part in _differing_parts(Shape.of(site), shape):
-                yield f"devices.csv, bus {site.name}: other than registered: {part}"
+                yield f"devices.csv, bus {site.name}: differs from the public parameters: {part}"
 
 
 def _differing_parts(local: Shape, published: Shape) -> list[str]:
-    sizes = [(s.row_count, s.variable_count, s.interval_count) for s in (local, published)]
+    sizes = [
+        (shape.row_count, shape.variable_count, shape.interval_count)
+        for shape in (local, published)
+    ]
     if sizes[0] != sizes[1] or _entries(local) != _entries(published):
         return ["number or kinds of devices"]
     parts = [

@@ -2,6 +2,11 @@
 
 Each state machine persists its own records, and the program that starts them also persists all
 keys. These are as secret as the sites' data and must be stored in encrypted journals.
+
+In the `sealed` scheme, sites secret-share their data among computing parties, which plan a day by
+ADMM under MPC. A site's *bid* is its secret-shared optimisation problem, to which it commits at
+gate closure. An *attempt* is one run of the day's protocol; a timeout or a restart can begin
+another.
 """
 
 from collections.abc import Callable, Mapping, Sequence
@@ -31,6 +36,8 @@ class DayBegun(msgspec.Struct, frozen=True, tag="Opened"):
     ----------
     digest
         The digest of the scenario; a run cannot be resumed with another one.
+    boxes, signers
+        The parties' decryption keys, and the seeds of their signing keys.
     sites, salts : by bus
         The seeds of the sites' signing keys, and their salt keys.
     agent
@@ -62,7 +69,7 @@ class DayBegun(msgspec.Struct, frozen=True, tag="Opened"):
         return cls(
             digest,
             RunState.name(randomness),
-            [bytes(box) for box in keys.boxes],
+            [bytes(key) for key in keys.boxes],
             [signer.seed.reveal_to(_JOURNAL) for signer in keys.signers],
             {bus: seed.reveal_to(_JOURNAL) for bus, seed in keys.site_seeds.items()},
             {bus: site_keys.salt_key.reveal_to(_JOURNAL) for bus, site_keys in keys.sites.items()},
@@ -74,7 +81,7 @@ class DayBegun(msgspec.Struct, frozen=True, tag="Opened"):
         """Return the keys of all participants."""
         seeds = {bus: Secret(seed) for bus, seed in self.sites.items()}
         return Keys(
-            tuple(PrivateKey(box) for box in self.boxes),
+            tuple(PrivateKey(key) for key in self.boxes),
             tuple(Signer(Secret(seed)) for seed in self.signers),
             {bus: SiteKeys(Signer(seed), Secret(self.salts[bus])) for bus, seed in seeds.items()},
             seeds,

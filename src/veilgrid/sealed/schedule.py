@@ -2,9 +2,35 @@
 
 Parties and sites each keep a copy. The copies agree because they depend only on revealed results.
 
-The *working set* of a network step holds the constraints that have been found violated so far; the
-*active set* says which of them bind. :mod:`veilgrid.sealed.anderson` defines points and images, and
-:class:`~veilgrid.sealed.iteration.inputs.Pads` the one-time pads.
+A *task* is one MPC computation of the parties; :mod:`veilgrid.sealed.task_kinds` describes the
+kinds. In a ``state`` task the sites share their ADMM iterates, and the parties compute the *network
+step*, which projects these onto the network's limits and yields the prices. Its *working set* holds
+the constraints that have been found violated so far, and its *active set* says which of them bind.
+In a solution task (``answer``) the sites share the solutions of their subproblems.
+
+An iteration maps its *start state* to an *updated state* by one ADMM update without acceleration;
+their difference is the *residual*. A *mixing* is a step of Anderson acceleration, which combines
+past updated states. A site's *bid* is its secret-shared optimisation problem, to which it commits
+at gate closure. A site's *fallback* is its uncoordinated schedule, which it follows if it is
+excluded. A *site gap* is a site's part of the optimality gap: what its best response to the prices
+would save it. In a *spot check*, every site proves that its inputs to some past iterations follow
+from its bid. The *certificate* is the final check that the plan is feasible and optimal. A *price
+unit* is the highest tariff, rounded up to a power of two.
+
+The keys of the tasks' outputs and the reasons for exclusions are compared between parties and
+hashed, so their spelling is fixed. The less obvious keys are:
+
+* ``binding``, ``kept``: the active set, and the prices under one-time pads.
+* ``square``, ``products``, ``hop_products``: the squared residual, the inner products of residuals,
+  and those of the differences of consecutive updated states.
+* ``stiffer``, ``softer``: the intervals whose penalties should rise, and fall.
+* ``fits``, ``is_close``: whether the solutions, or the proved plans, meet the limits and the gap.
+* ``missing``, ``strange``, ``unproved``, ``unlike``: the sites that sent no valid input, failed a
+  spot check, failed the proof of infeasibility, or reported other values than they proved.
+* ``is_unmet``, ``unmet``: whether the day is infeasible, and the limits that cannot be met.
+* ``electrical``, ``shown``: the result of the AC power flow, and its errors against the linear
+  model where a limit is violated.
+* ``refused``, ``inner``: the plans that the AC power flow rejected, and the safety margin.
 """
 
 import math
@@ -68,7 +94,7 @@ QUIET_FACTOR: Final = 4
 """After this many steps without a new constraint, such checks become this many times rarer."""
 
 INNER_PU: Final = 5e-6
-"""Safety margin to the limits while the sites' solutions still differ from targets, per-unit.
+"""Safety margin to the limits while solutions still differ from ADMM targets, per-unit.
 
 It starts at the same value every day, because adapting it would reveal the shadow prices.
 """
@@ -83,7 +109,7 @@ SLOW_GAP_COUNT: Final = 12
 """The margin also shrinks from this iteration on, once the gap was too wide for so many."""
 
 BALANCED_MOVES: Final = 5
-"""Number of recent moves of prices and targets from which penalties are balanced."""
+"""Number of recent iterations whose changes of prices and targets balance the penalties."""
 
 CERTIFICATES_MAX: Final = 3
 """Certificates that may find a plan too far from the optimum before the day is given up."""
@@ -95,7 +121,13 @@ INFEASIBLE: Final = "infeasible"
 
 @dataclass(frozen=True, slots=True)
 class IterationOutput:
-    """The public outputs of an iteration: cost and network gap in price units, and the residual."""
+    """The public outputs of an iteration: cost and network gap in price units, and the residual.
+
+    Attributes
+    ----------
+    passes
+        The number of active sets that the last network step tried.
+    """
 
     iteration: int
     cost: float
@@ -124,12 +156,18 @@ class TaskSchedule:
     answer_tasks, site_gap_tasks
         By iteration, the task of that kind if there was one.
     mixtures
-        By iteration, how its states follow from the images.
+        By iteration, how its states follow from the updated states.
     rebased
         Iterations that do not start at the states of the one before, so that sites share their
-        points as well.
+        start states as well.
     spot_check
         The proofs that the current or the last spot check requires.
+    turnover_min : price units
+        The lowest cost to which the optimality gap is relative.
+    hint
+        The last active set with newly found violated constraints added, if there are any.
+    unmet
+        The constraint, interval and violation of each limit that cannot be met.
     """
 
     register: Register
@@ -200,8 +238,8 @@ class TaskSchedule:
         """
         iteration = self.task.iteration
         last, earlier = (self.bindings.get(iteration - 1 - back) for back in (0, QUIET_AFTER))
-        is_quiet = last is not None and earlier is not None and len(last.rows) == len(earlier.rows)
-        factor = QUIET_FACTOR if is_quiet else 1
+        is_stable = last is not None and earlier is not None and len(last.rows) == len(earlier.rows)
+        factor = QUIET_FACTOR if is_stable else 1
         return CheckScope(
             voltages=iteration <= 2 or iteration % (factor * VOLTAGES_INTERVAL) == 1,
             ratings=iteration % (factor * RATINGS_INTERVAL) == 1,
@@ -209,7 +247,7 @@ class TaskSchedule:
 
     @property
     def defers_limit_check(self) -> bool:
-        """True if the sites' solutions are checked against the limits only once they have settled.
+        """True if the sites' solutions are checked against the limits only near convergence.
 
         After many iterations they are checked in any case.
         """
@@ -218,7 +256,9 @@ class TaskSchedule:
 
     def fresh(self, step: int) -> frozenset[int]:
         """Return the intervals whose active set changed in the last few network steps."""
-        return frozenset(t for t, at in self._changed_at.items() if at > step - FRESH_STEPS)
+        return frozenset(
+            t for t, changed_at in self._changed_at.items() if changed_at > step - FRESH_STEPS
+        )
 
     @property
     def may_replan(self) -> bool:
@@ -236,12 +276,12 @@ class TaskSchedule:
 
     @property
     def is_safeguard_due(self) -> bool:
-        """True if the step to the current states decides whether the last mixing is undone."""
+        """True if the residual of the current states decides whether the last mixing is undone."""
         return self.rule.is_safeguard_due and self.task.iteration not in self.answer_tasks
 
     @property
     def is_review_due(self) -> bool:
-        """True if the progress is reviewed after the present answers [sealed 6.4]."""
+        """True if the progress is reviewed after the present solutions [sealed 6.4]."""
         iteration = self.task.iteration
         return self._watch.is_review_due(iteration) or self._is_last(iteration)
 
@@ -250,7 +290,7 @@ class TaskSchedule:
 
     @property
     def balanced_moves(self) -> tuple[int, ...]:
-        """The iterations from whose moves the present task balances the penalties, if it does."""
+        """The iterations whose changes the present task uses to balance the penalties, if any."""
         is_due = self.task.kind == STATE and self.task.iteration in IntervalBalance.JUDGED
         if not is_due or self.settings.balance != Balance.BY_INTERVAL:
             return ()
@@ -330,7 +370,7 @@ class TaskSchedule:
             case "challenge":
                 self._on_challenge(result, iteration)
             case _:
-                invariant(kind == CERTIFICATE, "nothing follows the end of a day")
+                invariant(kind == CERTIFICATE, "no task follows the end of a day")
                 self._on_certificate(result)
 
     def _set_next_task(self, kind: str, iteration: int) -> None:
@@ -415,10 +455,10 @@ class TaskSchedule:
         self._set_next_task(STATE, 1)
 
     def _on_state(self, result: dict[str, Any], iteration: int) -> None:
-        previous, binding = self.binding, msgspec.convert(result["binding"], Binding)
-        changed = changed_intervals(previous.active(), binding.active())
+        previous, active_set = self.binding, msgspec.convert(result["binding"], Binding)
+        changed = changed_intervals(previous.active(), active_set.active())
         self._changed_at |= dict.fromkeys(changed, iteration)
-        self.bindings[iteration] = binding
+        self.bindings[iteration] = active_set
         self.hint = None
         self.registers[iteration], self.kept[iteration] = self.register, result["kept"]
         self._passes = int(result["passes"])
@@ -457,29 +497,31 @@ class TaskSchedule:
             self._continue(iteration)
 
     def _begin(self, iteration: int) -> None:
-        """Begin an iteration with an answer task if one is due, and otherwise with a state task."""
+        """Begin an iteration with a solution task if one is due, else with a state task."""
         # After a warm start or a change of penalties the sites do not start at their shared states.
-        is_same = np.array_equal(self.registers[iteration - 1].softness, self.register.softness)
-        is_rebased = iteration < FIRST_PROVABLE or not is_same
-        is_answered = self.rule.is_next_due or self._is_last(iteration)
-        is_measurable = not (is_rebased and is_answered)
-        self.mixtures[iteration] = self.rule.begin(iteration, is_measurable=is_measurable)
-        if is_rebased and is_measurable:
+        has_same_penalties = np.array_equal(
+            self.registers[iteration - 1].softness, self.register.softness
+        )
+        needs_start_state = iteration < FIRST_PROVABLE or not has_same_penalties
+        has_solution_task = self.rule.is_next_due or self._is_last(iteration)
+        has_residual = not (needs_start_state and has_solution_task)
+        self.mixtures[iteration] = self.rule.begin(iteration, is_measurable=has_residual)
+        if needs_start_state and has_residual:
             self.rebased.add(iteration)
-        self._set_next_task(ANSWER if is_answered else STATE, iteration)
+        self._set_next_task(ANSWER if has_solution_task else STATE, iteration)
 
     def _record_products(self, result: dict[str, Any], iteration: int) -> None:
-        """Record the residuals since the last answer task, and decide how to mix."""
-        steps, rule = result["products"], self.rule
-        for step, row in zip(rule.unmeasured, steps, strict=True):
-            self._watch.note_step(step, row[-1])
-        rule.learn(steps, result["hop_products"])
-        square = steps[-1][-1]
+        """Record the residuals since the last solution task, and decide how to mix."""
+        products, rule = result["products"], self.rule
+        for pending, row in zip(rule.unmeasured, products, strict=True):
+            self._watch.note_step(pending, row[-1])
+        rule.learn(products, result["hop_products"])
+        squared_residual = products[-1][-1]
         # A state out of range can make the square negative, which must not lead to exact prices.
-        if square >= 0.0:
-            self._residual = math.sqrt(square)
+        if squared_residual >= 0.0:
+            self._residual = math.sqrt(squared_residual)
         if rule.is_safeguard_due:
-            rule.apply_safeguard(square)
+            rule.apply_safeguard(squared_residual)
         self.mixtures[iteration] = rule.mix(iteration)
 
     def _on_answer(self, result: dict[str, Any], iteration: int) -> None:
@@ -563,9 +605,11 @@ class TaskSchedule:
             self._resume(iteration)
 
     def _resume(self, iteration: int) -> None:
-        """Continue after answers that did not end the day, with a spot check if one is due."""
-        answered = sorted(self.answer_tasks)
-        check = self._watch.select(answered, self._coin, is_last=self._is_last(iteration))
+        """Continue after solutions that did not end the day, with a spot check if one is due."""
+        solution_iterations = sorted(self.answer_tasks)
+        check = self._watch.select(
+            solution_iterations, self._coin, is_last=self._is_last(iteration)
+        )
         if check is None:
             self._continue(iteration)
         else:

@@ -1,4 +1,16 @@
-"""Plan a sealed day in one process: build all state machines, run them and collect the plan."""
+"""Plan a sealed day in one process: build all state machines, run them and collect the plan.
+
+In the `sealed` scheme, sites secret-share their data among computing parties, which plan a day by
+ADMM under MPC. The *settlement agent* collects and pays out the sites' payments. The *agreement*
+lists the day's participants, their keys and ``degree``, the number of parties that may be corrupt.
+A site's *bid* is its secret-shared optimisation problem, to which it commits at gate closure. A
+site's *fallback* is its uncoordinated schedule, which it follows if it is excluded. A *price unit*
+is the highest tariff, rounded up to a power of two.
+
+Among the public outputs of a day, ``refused`` lists the plans that the AC power flow rejected, each
+with the revealed model errors (``shown``) at its undervoltages, overvoltages and overloads
+(``low``, ``high``, ``over``), and ``unmet`` lists the limits that no plan can meet.
+"""
 
 from collections.abc import Callable, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
@@ -107,13 +119,15 @@ def cast_of(
             TaskSchedule.of(public),
             public.shapes,
             Tolerances.of(public),
-            box_key=Secret(bytes(box)),
+            box_key=Secret(bytes(decryption_key)),
             signer=signer,
             verify_keys=verify_keys,
             randomness=randomness,
             records=records.get(name, ()),
         )
-        for name, box, signer in zip(agreement.parties, keys.boxes, keys.signers, strict=True)
+        for name, decryption_key, signer in zip(
+            agreement.parties, keys.boxes, keys.signers, strict=True
+        )
     }
     pool = ThreadPoolExecutor()
     group = SiteGroup(
@@ -158,12 +172,12 @@ def step_in_memory(
 ) -> Driven:
     """Run state machines in this process until none has anything left to do.
 
-    Timers fire only if ``until`` names a machine that must finish. ``watch`` and ``keep`` are
-    passed to :class:`~veilgrid.runtime.in_memory.InMemory`.
+    Timers fire only if ``until`` names a machine that must finish. ``watch`` is called after each
+    step, and ``keep`` with each journal record.
     """
-    memory = InMemory(machines, watch=watch, keep=keep)
-    memory.run(lambda: until is not None and not memory.outcomes[until])
-    return Driven(memory.outcomes, sum(memory.frames.values()), sum(memory.sent.values()))
+    driver = InMemory(machines, watch=watch, keep=keep)
+    driver.run(lambda: until is not None and not driver.outcomes[until])
+    return Driven(driver.outcomes, sum(driver.frames.values()), sum(driver.sent.values()))
 
 
 def plan_sealed(
@@ -198,8 +212,8 @@ def plan_sealed(
     is_recorded
         Whether the day is also recorded on an in-process ledger.
     start
-        ``warm`` of the previous day's outcome, used from the second iteration on. It is ignored if
-        it does not fit (:meth:`.warm_start.Start.misfit`) or has another type.
+        The warm start in the previous day's outcome, used from the second iteration on. It is
+        ignored if it does not fit (:meth:`.warm_start.WarmStart.mismatch`) or has another type.
     incarnation
         The records of an earlier run of the same day, and the store for new records.
     alone
@@ -211,9 +225,9 @@ def plan_sealed(
     RunAborted
         The parties ended without a result; names the culprit where one is known.
     """
-    public = PublicDay.of(day, limits, settings)
+    public_day = PublicDay.of(day, limits, settings)
     participants = cast_of(
-        public,
+        public_day,
         dict(enumerate(day.sites)),
         alone or plans_alone(day),
         randomness,
@@ -222,15 +236,15 @@ def plan_sealed(
         start=Start.fitted(start, day),
         incarnation=incarnation,
     )
-    watch = IterationWatch(participants.group.schedule, public.register.unit, progress)
+    reporter = IterationWatch(participants.group.schedule, public_day.register.unit, progress)
     with participants.pool:
         try:
             run = step_in_memory(
-                participants.machines, watch, keep=incarnation.keep if incarnation else None
+                participants.machines, reporter, keep=incarnation.keep if incarnation else None
             )
         except Interrupted:
-            return blank(day, RunStatus.ABORTED, watch.history)
-    coordination = coordination_of(day, run, SITES, public.register.unit, limits)
+            return blank(day, RunStatus.ABORTED, reporter.history)
+    coordination = coordination_of(day, run, SITES, public_day.register.unit, limits)
     if coordination.status is RunStatus.CONVERGED and participants.group.schedule.task.kind == DONE:
         coordination = replace(coordination, warm=Start.of(day, participants.group.stand()))
     if not is_recorded or coordination.status is not RunStatus.CONVERGED:
@@ -325,12 +339,15 @@ def coordination_of(
     outcomes = run.outcomes.get(group, [])
     # Prefer the sites' outcome: they name only those whom a quorum of parties accuses.
     all_outcomes = [outcomes, *run.outcomes.values()]
-    stopped = [
-        ending for endings in all_outcomes for ending in endings if isinstance(ending, Stopped)
+    abort_notices = [
+        machine_outcome
+        for machine_outcomes in all_outcomes
+        for machine_outcome in machine_outcomes
+        if isinstance(machine_outcome, Stopped)
     ]
-    if stopped or not outcomes or not isinstance(outcomes[0], SiteOutcome):
-        reason = stopped[0].reason if stopped else "the sites got no result"
-        culprits = stopped[0].culprits if stopped else []
+    if abort_notices or not outcomes or not isinstance(outcomes[0], SiteOutcome):
+        reason = abort_notices[0].reason if abort_notices else "the sites received no result"
+        culprits = abort_notices[0].culprits if abort_notices else []
         raise RunAborted(reason, ", ".join(culprits) or None)
     site_outcome = outcomes[0]
     public = site_outcome.public
@@ -344,9 +361,9 @@ def coordination_of(
         setpoints[bus] = decode_doubles(x)
     status = RunStatus(public["status"])
     certificate = public["certificate"]
-    opened = {**certificate, "excluded": public["excluded"]}
+    public_outputs = {**certificate, "excluded": public["excluded"]}
     if status is RunStatus.ITERATION_LIMIT:  # The set-points are the fallbacks [sealed 4.11].
-        price_p[:], opened["fallback"] = day.buy, True
+        price_p[:], public_outputs["fallback"] = day.buy, True
     outcome = Coordination(
         status=status,
         setpoints=setpoints,
@@ -354,12 +371,12 @@ def coordination_of(
         price_q=price_q,
         rent=float(certificate.get("rent", 0.0)),
         history=tuple(
-            Progress(int(i), float(residual), float(gap) * unit, float(cost) * unit)
-            for i, cost, gap, residual, _ in public["history"]
+            Progress(int(iteration), float(residual), float(gap) * unit, float(cost) * unit)
+            for iteration, cost, gap, residual, _ in public["history"]
         ),
         message_count=run.message_count,
         byte_count=run.byte_count,
-        opened=opened,
+        opened=public_outputs,
         payments=dict(site_outcome.payments) if certificate else None,
     )
     if public["refused"]:
@@ -367,6 +384,6 @@ def coordination_of(
             day, outcome, limits or Limits.of(day.network), public["refused"]
         )
     if status is RunStatus.INFEASIBLE:
-        worst = [(int(row), int(t), float(excess)) for row, t, excess in public["unmet"]]
-        return replace(outcome, setpoints=[], violations=tuple(worst))
+        violations = [(int(row), int(t), float(excess)) for row, t, excess in public["unmet"]]
+        return replace(outcome, setpoints=[], violations=tuple(violations))
     return outcome

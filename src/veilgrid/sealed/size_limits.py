@@ -1,4 +1,8 @@
-"""Size limits and known shortcomings of the sealed scheme, checked before a day starts."""
+"""Size limits and known shortcomings of the sealed scheme, checked before a day starts.
+
+In the `sealed` scheme, sites secret-share their data among computing parties, which plan a day by
+ADMM under MPC. The *certificate* is the final check that the plan is feasible and optimal.
+"""
 
 from typing import Final
 
@@ -17,7 +21,7 @@ def check_size(day: Day | Scenario) -> None:
     buses, intervals = len(day.network.buses), day.horizon.interval_count
     if buses * intervals > SIZE_MAX:
         problem = f"has {buses:,} buses; sealed plans {SIZE_MAX // intervals:,} at most"
-        advice = "plan its feeders one by one, or by --scheme exchange"
+        advice = "plan its feeders separately, or use --scheme exchange"
         raise InputError([Finding(day.name, f"{problem} over {intervals} intervals", advice)])
 
 
@@ -25,14 +29,14 @@ def shortcomings(day: Day) -> list[str]:
     """Return the reasons why this day's plan may cost more than under other schemes."""
     reasons = []
     if len(Limits.of(day.network).rated):
-        reasons.append(f"sealed uses ratings to between {100 * INNER_RADIUS:.1f} and 100 %")
+        reasons.append(f"sealed can use only {100 * INNER_RADIUS:.1f} to 100 % of each rating")
     if any(must_choose_before_bidding(site, day.sell) for site in day.sites):
         reasons.append(
-            "under sealed each site chooses alone when devices are off and which way batteries "
-            "go; the certificate bounds what that costs"
+            "under sealed, each site fixes its on/off and charge/discharge decisions before it "
+            "bids; the certificate bounds the extra cost"
         )
     if day.has_phases:
         reasons.append(
-            "sealed keeps the fuse of each phase, but plans with the balanced power flow"
+            "sealed respects the fuse limit of each phase, but plans with a balanced power flow"
         )
     return reasons

@@ -1,4 +1,12 @@
-"""Decide which iterations the sites must prove, from the public residuals [sealed 6.4]."""
+"""Decide which iterations the sites must prove, from the public residuals [sealed 6.4].
+
+A malicious site could keep ADMM from converging by sending false iterates. In a *spot check*, every
+site proves that its inputs to some past iterations follow from the problem that it committed to. A
+*review* is the periodic test of whether the residual falls fast enough to skip that check. A
+*mixing* is a step of Anderson acceleration, which combines past updated states. In a *solution
+task*, which precedes each mixing, sites share the solutions of their subproblems. A *site gap* is a
+site's part of the optimality gap: what its best response to the prices would save it.
+"""
 
 import math
 from collections.abc import Sequence
@@ -26,13 +34,13 @@ SETTLED_RESIDUAL: Final = 2.0**-15
 """A residual so small that the day should have ended; growth below it is rounding."""
 
 SAMPLED_COUNT: Final = 3
-"""Consecutive iterations, ending with an answer task, that a review samples: one mixing cycle."""
+"""Consecutive iterations, ending with a solution task, that a review samples: one mixing cycle."""
 
 JUMP_COUNT_MAX: Final = 5
 """Iterations that are proved at most after a jump of the residual."""
 
 RESCALING: Final = 4.0
-"""Factor by which a change of the penalties can lengthen an honest step."""
+"""Factor by which a change of the penalties can increase an honest residual."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -42,7 +50,7 @@ class SpotCheck:
     Attributes
     ----------
     iterations
-        In each of them, the site proves its starting point, its ADMM update and its reports.
+        In each of them, the site proves its start state, its ADMM update and its reports.
     site_gap_at
         One of these iterations, whose reported site gap is proved as well.
     """
@@ -57,11 +65,11 @@ class SpotCheck:
 
 
 class StallWatch:
-    """Watch one run of the coordination for jumps of the residual and for lack of progress.
+    """Monitor one ADMM run for jumps of the residual and for lack of progress.
 
-    A plain ADMM step is never longer than the one before it, and a mixing that doubles the step is
-    undone. A jump therefore points at the iterations in which a site deviated. A deviation that
-    causes no jump must recur to stall the day, so iterations drawn at random reveal it.
+    Without acceleration the ADMM residual never grows, and a mixing that doubles it is undone. A
+    jump therefore points at the iterations in which a site deviated. A deviation that causes no
+    jump must recur to stall the day, so iterations drawn at random reveal it.
     """
 
     def __init__(self, interval_count: int) -> None:
@@ -72,7 +80,7 @@ class StallWatch:
         self._site_gap_at: int | None = None
 
     def note_step(self, iteration: int, square: float) -> None:
-        """Record the squared length of a step; only numbers out of range make it negative."""
+        """Record a squared residual; only numbers out of range make it negative."""
         residual = math.sqrt(square) if square >= 0.0 else math.inf
         is_jump = square < 0.0 or residual > max(GROWTH_MAX * self._residual, SETTLED_RESIDUAL)
         if is_jump and not self._jump:
@@ -83,7 +91,7 @@ class StallWatch:
         self._iteration, self._residual = iteration, residual
 
     def note_new_penalties(self) -> None:
-        """Allow for the change of the metric in which steps are measured."""
+        """Allow for the change of the metric in which residuals are measured."""
         self._residual *= RESCALING
 
     def note_site_gap(self, iteration: int) -> None:
@@ -92,25 +100,25 @@ class StallWatch:
             self._site_gap_at = iteration
 
     def is_review_due(self, iteration: int) -> bool:
-        """Return whether the progress is reviewed after the answers of an iteration."""
+        """Return whether the progress is reviewed after the solutions of an iteration."""
         return iteration >= self._reviewed_at + REVIEW_INTERVAL
 
     def select(
         self, answered: Sequence[int], coin: int | None, *, is_last: bool
     ) -> SpotCheck | None:
-        """Return the proofs that are due after the answers of an iteration, if any.
+        """Return the proofs that are due after the solutions of an iteration, if any.
 
         Parameters
         ----------
         answered
-            The iterations in which sites sent answers, the present one last.
+            The iterations in which sites sent solutions, the present one last.
         coin
-            A public random number that was drawn after the answers; ``None`` if no review is due.
+            A public random number that was drawn after the solutions; ``None`` if no review is due.
         is_last
             Whether the iteration limit is reached, so that no progress is good enough.
         """
         iteration = answered[-1]
-        chosen, self._jump, site_gap_at = set(self._jump), (), None
+        chosen, self._jump, site_gap_iteration = set(self._jump), (), None
         if coin is not None:
             is_slow = PROGRESS_MIN * self._residual > self._reviewed_residual
             if (
@@ -119,12 +127,12 @@ class StallWatch:
                 or self._residual < SETTLED_RESIDUAL
             ):
                 first = max(iteration - REVIEW_INTERVAL + 1, FIRST_PROVABLE)
-                ends = [number for number in answered if number >= first]
-                if ends:
-                    end = ends[coin % len(ends)]
+                cycle_ends = [number for number in answered if number >= first]
+                if cycle_ends:
+                    end = cycle_ends[coin % len(cycle_ends)]
                     chosen |= set(range(max(end + 1 - SAMPLED_COUNT, FIRST_PROVABLE), end + 1))
                 if self._site_gap_at is not None and self._site_gap_at >= first:
-                    site_gap_at = self._site_gap_at
-                    chosen.add(site_gap_at)
+                    site_gap_iteration = self._site_gap_at
+                    chosen.add(site_gap_iteration)
             self._reviewed_at, self._reviewed_residual = iteration, self._residual
-        return SpotCheck(tuple(sorted(chosen)), site_gap_at) if chosen else None
+        return SpotCheck(tuple(sorted(chosen)), site_gap_iteration) if chosen else None

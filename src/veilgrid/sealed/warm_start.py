@@ -1,4 +1,8 @@
-"""Warm start of a sealed day from the sites' final ADMM states of the day before [sealed 4.9]."""
+"""Warm start of a sealed day from the sites' final ADMM states of the day before [sealed 4.9].
+
+In the `sealed` scheme, sites secret-share their data among computing parties, which plan a day by
+ADMM under MPC.
+"""
 
 from dataclasses import dataclass, field
 
@@ -17,7 +21,7 @@ class Start:
     interval_count, base_mva
         The horizon and the base power to which the states refer.
     last_states
-        The targets and prices, in the form in which sites journal them.
+        The ADMM targets and prices, in the form in which sites journal them.
     """
 
     names: tuple[str, ...]
@@ -35,15 +39,16 @@ class Start:
         """Return why another day cannot start from these states; None if it can."""
         names = tuple(str(day.sites[bus].name) for bus in day.flexible)
         if self.interval_count != day.interval_count:
-            return f"it has {day.interval_count} intervals, the last day {self.interval_count}"
+            previous = self.interval_count
+            return f"it has {day.interval_count} intervals, but the previous day had {previous}"
         if self.names != names or self.last_states.own != list(day.flexible):
-            return "other sites have a choice than on the last day"
+            return "its flexible sites differ from those of the previous day"
         if self.base_mva != day.network.base_mva:
-            return "its powers have another base than the last day's"
+            return "its base power differs from that of the previous day"
         return None
 
     @staticmethod
     def fitted(start: object, day: Day) -> SplittingStates | None:
         """Return the states to start from, if there are any and they fit the day."""
-        is_fit = isinstance(start, Start) and start.misfit(day) is None
-        return start.last_states if isinstance(start, Start) and is_fit else None
+        is_usable = isinstance(start, Start) and start.misfit(day) is None
+        return start.last_states if isinstance(start, Start) and is_usable else None

@@ -1,4 +1,9 @@
-"""Plan the consecutive days of one feeder, as a task of which many can run in parallel."""
+"""Plan the consecutive days of one feeder, as a task of which many can run in parallel.
+
+In a summary row, ``status`` is ``refused`` for invalid input, ``why`` explains a day without a
+plan, ``cost_alone`` is the cost if every site planned by itself, and ``is_sound`` says whether the
+plan passed the AC power flow.
+"""
 
 import hashlib
 from collections.abc import Iterable, Mapping
@@ -71,11 +76,11 @@ def days_in(path: str) -> dict[str, Path]:
         return {path: bundled_scenarios()[path]}
     if folder.is_file() or _is_scenario(folder):
         return {folder.stem if folder.is_file() else folder.resolve().name: folder}
-    inside = sorted(folder.iterdir()) if folder.is_dir() else []
-    days = {entry.name: entry for entry in inside if entry.is_dir() and _is_scenario(entry)}
+    entries = sorted(folder.iterdir()) if folder.is_dir() else []
+    days = {entry.name: entry for entry in entries if entry.is_dir() and _is_scenario(entry)}
     if not days:
         problem = "holds no scenario" if folder.is_dir() else "no such folder"
-        advice = "name a scenario folder, or a folder of them: the days of one feeder"
+        advice = "give a scenario folder, or a folder with one scenario per day of a feeder"
         raise InputError([Finding(path, problem, advice)])
     return days
 
@@ -123,7 +128,7 @@ def plan_feeder(feeder: Feeder) -> FeederResult:
     """Plan the days of a feeder in order. A day with bad input gets the status ``refused``."""
     days: list[dict[str, Any]] = []
     tables: dict[str, list[pd.DataFrame]] = {name: [] for name in TABLES}
-    remarks: dict[str, None] = {}
+    warnings: dict[str, None] = {}
     previous: DayEnd | None = None
     options: dict[str, Any] = {}
     for name, files in feeder.days.items():
@@ -145,12 +150,12 @@ def plan_feeder(feeder: Feeder) -> FeederResult:
         options["start"] = plan.outcome.warm
         results = plan.tables()
         previous = DayEnd.of(scenario, results["devices"], results["buses"])
-        remarks |= dict.fromkeys(map(str, scenario.remarks))
+        warnings |= dict.fromkeys(map(str, scenario.remarks))
         days.append({"feeder": feeder.name, "day": name} | row_of(plan))
         for table in TABLES:
             tables[table].append(_add_labels(results[table], feeder.name, name))
     return FeederResult(
-        days, {name: _concatenate(parts) for name, parts in tables.items()}, tuple(remarks)
+        days, {name: _concatenate(parts) for name, parts in tables.items()}, tuple(warnings)
     )
 
 
@@ -159,7 +164,7 @@ def row_of(plan: DayPlan) -> dict[str, Any]:
     check, cost = plan.ac_check, plan.cost
     return {
         "status": str(plan.outcome.status),
-        "why": "; ".join(str(obstacle) for obstacle in plan.obstacles[:3]),
+        "why": "; ".join(str(violation) for violation in plan.obstacles[:3]),
         "start": pd.Timestamp(plan.day.horizon.start).tz_convert("UTC"),
         "currency": plan.day.currency,
         "cost": cost,
@@ -181,17 +186,17 @@ def limits_of(plan: DayPlan) -> list[str]:
     day, limits = plan.day, plan.limits
     if not plan.outcome.setpoints:
         return list(
-            dict.fromkeys(f"{obstacle.limit} at {obstacle.bus}" for obstacle in plan.obstacles)
+            dict.fromkeys(f"{violation.limit} at {violation.bus}" for violation in plan.obstacles)
         )
     if limits.are_absent:
         return []
     excess = limits.excess(day.flows(plan.outcome.setpoints))
-    times = (excess > -BINDING_TOLERANCE).sum(axis=1)
+    binding_counts = (excess > -BINDING_TOLERANCE).sum(axis=1)
     names: dict[str, int] = {}
-    for row in np.flatnonzero(times):
+    for row in np.flatnonzero(binding_counts):
         kind, bus = limits.describe(int(row))
         name = f"{kind} at {day.network.buses[bus].name}"
-        names[name] = names.get(name, 0) + int(times[row])
+        names[name] = names.get(name, 0) + int(binding_counts[row])
     return sorted(names, key=lambda name: -names[name])
 
 

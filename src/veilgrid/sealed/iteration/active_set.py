@@ -1,7 +1,11 @@
 """The active set of a network step, and its update when constraints are violated [sealed 3.2].
 
 Everything here is public: for each interval, the status of the substation's price and of each
-network constraint. A constraint is called a *row*, after its row in the constraint matrix.
+network constraint. A constraint is called a *row*, after its row in the constraint matrix. The
+*working set* holds the rows that have been found violated so far.
+
+The *network step* is the ADMM update that projects the sites' states onto the network's limits and
+yields the prices.
 """
 
 from collections.abc import Iterable
@@ -32,7 +36,12 @@ INDEPENDENT_MIN: Final = 1e-6
 """Minimum fraction of a row's squared norm (penalty metric) outside the span of the others."""
 
 Move = tuple[str, int, int]
-"""A violation: its kind, its interval, and its row or branch."""
+"""A violation to repair: its kind, its interval, and its row or branch.
+
+The kinds are ``low`` and ``high`` (the price is below or above the tariffs), ``free`` (the power
+flow at the substation contradicts the tariff), ``weak`` and ``strong`` (a shadow price is negative
+or above its ceiling) and ``row`` (the row must become binding).
+"""
 
 Key = tuple[int, int, tuple[tuple[int, int], ...]]
 """An interval and its active set."""
@@ -57,10 +66,10 @@ class ActiveSet:
     @classmethod
     def start(cls, params: Register) -> "ActiveSet":
         """Return the initial active set, which has free prices and no rows."""
-        fixed = [AT_HIGH if high <= low else FREE for low, high in _tariffs(params)]
+        statuses = [AT_HIGH if high <= low else FREE for low, high in _tariffs(params)]
         if not float(params.inverse_penalty_p.sum()) > 0.0:
-            fixed = [AT_HIGH] * params.interval_count
-        return cls(fixed, [{} for _ in fixed])
+            statuses = [AT_HIGH] * params.interval_count
+        return cls(statuses, [{} for _ in statuses])
 
     def copy(self) -> "ActiveSet":
         """Return a copy that can be modified."""
@@ -69,18 +78,18 @@ class ActiveSet:
     def binding(self) -> list[tuple[int, int]]:
         """Return (row, interval) of each row that binds or is at its price ceiling."""
         return [
-            (number, interval)
+            (row_id, interval)
             for interval, rows in enumerate(self.rows)
-            for number, status in rows.items()
+            for row_id, status in rows.items()
             if status != AT_LOW
         ]
 
     def unmet(self) -> list[tuple[int, int]]:
         """Return (row, interval) of each row whose shadow price is at its ceiling."""
         return [
-            (number, interval)
+            (row_id, interval)
             for interval, rows in enumerate(self.rows)
-            for number, status in rows.items()
+            for row_id, status in rows.items()
             if status == AT_HIGH
         ]
 
@@ -101,22 +110,24 @@ def next_active_set(
     """Return the next active set, using the first untried option in each interval.
 
     ``rows`` are further violated rows. They let an interval make progress where the default moves
-    would cycle.
+    would cycle. With ``is_single``, only one variable of an interval changes its status.
     """
     by_interval: dict[int, list[tuple[str, int]]] = {}
-    for kind, interval, number in moves:
-        by_interval.setdefault(interval, []).append((kind, number))
+    for kind, interval, row_id in moves:
+        by_interval.setdefault(interval, []).append((kind, row_id))
     updated = active.copy()
     for interval, violations in by_interval.items():
         tried.add(_key(active, interval))
         default_moves = sorted(violations)
-        extra_moves = [("row", number) for _, at, number in rows if at == interval]
+        extra_moves = [
+            ("row", row_id) for _, row_interval, row_id in rows if row_interval == interval
+        ]
         options = [] if is_single else [default_moves]
         options += [[move] for move in [*default_moves, *extra_moves]]
         for candidate, option in product(range(LEAVING_CANDIDATES_MAX), options):
             trial = active.copy()
-            for kind, number in option:
-                _apply_move(params, trial, kind, interval, number, candidate)
+            for kind, row_id in option:
+                _apply_move(params, trial, kind, interval, row_id, candidate)
             updated.price[interval], updated.rows[interval] = (
                 trial.price[interval],
                 trial.rows[interval],
@@ -137,7 +148,7 @@ def changed_intervals(before: ActiveSet, after: ActiveSet) -> set[int]:
 
 def _key(active: ActiveSet, interval: int) -> Key:
     rows = active.rows[interval].items()
-    status = tuple(sorted((number, status) for number, status in rows if status != AT_LOW))
+    status = tuple(sorted((row_id, status) for row_id, status in rows if status != AT_LOW))
     return interval, active.price[interval], status
 
 

@@ -3,6 +3,16 @@
 The dual variables must be within their bounds, the substation's price must match the direction of
 its power flow, and no network constraint may be violated. All slacks are linear in the shares, so
 this module needs no communication.
+
+A *row* is one linear network constraint: a voltage limit, or one side of the polygon that
+approximates a branch rating. With ``n`` buses, rows below ``n`` are lower voltage limits, those
+below ``2 n`` upper ones, and the rest polygon sides. The *working set* holds the rows that have
+been found violated so far. A site's *target* is the demand towards which the ADMM penalty pulls it.
+A value at *scale* ``2**k`` is a fixed-point integer with ``k`` fractional bits.
+
+The kinds of checks are ``low`` and ``high`` (the price against the tariffs), ``free`` (the
+direction of the flow), ``weak`` and ``strong`` (a shadow price against zero and its ceiling),
+``row`` (a constraint) and ``screen`` (a flow against a box inside its rating).
 """
 
 from bisect import bisect_right
@@ -76,9 +86,9 @@ class Checks:
         violations: list[Violation] = []
         for index in compress(range(len(bits)), bits):
             part = bisect_right(starts, index) - 1
-            (kind, intervals, numbers), offset = self.labels[part], index - starts[part]
+            (kind, intervals, row_ids), offset = self.labels[part], index - starts[part]
             violations.append(
-                (kind, int(intervals[offset]), int(numbers[offset]), self.values[part][[offset]])
+                (kind, int(intervals[offset]), int(row_ids[offset]), self.values[part][[offset]])
             )
         return violations
 
@@ -94,7 +104,7 @@ class Slacks:
 
     @property
     def _duals(self) -> list[Dual]:
-        return [ready.dual for ready in self._problem.encoded]
+        return [encoded.dual for encoded in self._problem.encoded]
 
     def working_set_checks(
         self, result: StepResult, pending: list[int], untruncated: Words
@@ -139,40 +149,42 @@ class Slacks:
         params, entries, price = self.register, self._problem.entries, result.active.price
         intervals = [t for t in pending if price[t] != FREE and params.buy[t] > params.sell[t]]
         effects = PRIME_FIELD.multiply(np.concatenate(result.duals), entries.response)
-        relief = sums_by_index(effects, entries.intervals, params.interval_count)
-        slope = PRIME_FIELD.subtract(
-            PRIME_FIELD.scale(encode([2**FACTOR_BITS]), self.total), relief
+        import_reduction = sums_by_index(effects, entries.intervals, params.interval_count)
+        net_import = PRIME_FIELD.subtract(
+            PRIME_FIELD.scale(encode([2**FACTOR_BITS]), self.total), import_reduction
         )
-        slope = _negate_where(slope[intervals], [price[t] == AT_LOW for t in intervals])
-        slack = PRIME_FIELD.add(slope, _encode_public(np.full(len(intervals), EXCESS_TOLERANCE)))
+        net_import = _negate_where(net_import[intervals], [price[t] == AT_LOW for t in intervals])
+        slack = PRIME_FIELD.add(
+            net_import, _encode_public(np.full(len(intervals), EXCESS_TOLERANCE))
+        )
         checks.add_all("free", intervals, [0] * len(intervals), slack)
 
     def slacks(self, result: StepResult, rows: list[tuple[int, int]]) -> Words:
         """Return the slack of some rows (row, interval), plus the tolerance, at scale 2**62."""
         count, slacks = self.register.bus_count, PRIME_FIELD.zeros(len(rows))
-        voltages = [k for k, (number, _) in enumerate(rows) if number < 2 * count]
+        voltages = [k for k, (row_id, _) in enumerate(rows) if row_id < 2 * count]
         if voltages:
-            numbers, intervals = ([rows[k][part] for k in voltages] for part in (0, 1))
-            drops = self._drops(result, [number % count for number in numbers], intervals)
-            activity = _negate_where(drops, [number >= count for number in numbers])
-            slacks[voltages] = PRIME_FIELD.subtract(self._bounds(numbers, intervals), activity)
-        for k, (number, interval) in enumerate(rows):
-            kind, bus = divmod(number, count)
+            row_ids, intervals = ([rows[k][part] for k in voltages] for part in (0, 1))
+            drops = self._drops(result, [row_id % count for row_id in row_ids], intervals)
+            activity = _negate_where(drops, [row_id >= count for row_id in row_ids])
+            slacks[voltages] = PRIME_FIELD.subtract(self._bounds(row_ids, intervals), activity)
+        for k, (row_id, interval) in enumerate(rows):
+            kind, bus = divmod(row_id, count)
             if kind >= 2:
                 slacks[k] = self._side_slacks(result, bus, interval)[kind - 2]
         return slacks
 
     def _drops(self, result: StepResult, buses: list[int], intervals: list[int]) -> Words:
         """Return the voltage drops that the targets cause at some buses, at scale 2**62."""
-        responses = [
-            self._response("drop", number)[bus]
+        sensitivities = [
+            self._response("drop", row_id)[bus]
             for bus, interval in zip(buses, intervals, strict=True)
-            for number in (None, *result.numbers[interval])
+            for row_id in (None, *result.numbers[interval])
         ]
         duals = [result.duals[interval] for interval in intervals]
         owners = np.repeat(np.arange(len(buses), dtype=np.int64), [len(dual) for dual in duals])
         units = self.register.unit * self.register.softness[intervals]
-        weights = encode_words(factors(np.array(responses) * units[owners]))
+        weights = encode_words(factors(np.array(sensitivities) * units[owners]))
         effects = PRIME_FIELD.multiply(weights, np.concatenate(duals))
         return PRIME_FIELD.subtract(
             self.flow.drop[buses, intervals], sums_by_index(effects, owners, len(buses))
@@ -197,16 +209,16 @@ class Slacks:
         return params.responses[quantity, number]
 
     def _subtract_price_effect(self, result: StepResult, base: Words, quantity: Quantity) -> Words:
-        """Subtract the prices' effect: ``base - response (rows' dual)``, each (bus, interval)."""
+        """Subtract the prices' effect: ``base - sensitivity * dual``, each (bus, interval)."""
         units = self.register.unit * self.register.softness
-        to_price = factors(np.outer(self._response(quantity, None), units))
+        price_weights = factors(np.outer(self._response(quantity, None), units))
         price = np.concatenate([dual[:1] for dual in result.duals])
-        effect = PRIME_FIELD.multiply(encode_words(to_price), np.tile(price, (len(base), 1)))
+        effect = PRIME_FIELD.multiply(encode_words(price_weights), np.tile(price, (len(base), 1)))
         corrected = PRIME_FIELD.subtract(base.reshape(-1, 2), effect).reshape(base.shape)
         for interval, dual in enumerate(self._duals):
             if not dual.numbers:
                 continue
-            matrix = np.array([self._response(quantity, number) for number in dual.numbers]).T
+            matrix = np.array([self._response(quantity, row_id) for row_id in dual.numbers]).T
             effect = _multiply_public(matrix * units[interval], result.duals[interval][1:])
             corrected[:, interval] = PRIME_FIELD.subtract(
                 np.ascontiguousarray(corrected[:, interval]), effect
@@ -217,8 +229,8 @@ class Slacks:
         """Return shares of the rows' bounds minus the safety margin, plus the tolerance."""
         params = self.register
         values = [
-            params.bound(number, interval) * params.row(number)[3] - params.inner + EXCESS_TOLERANCE
-            for number, interval in zip(numbers, intervals, strict=True)
+            params.bound(row_id, interval) * params.row(row_id)[3] - params.inner + EXCESS_TOLERANCE
+            for row_id, interval in zip(numbers, intervals, strict=True)
         ]
         return _encode_public(np.array(values))
 
@@ -233,9 +245,9 @@ class Slacks:
             is_checked[:, pending] = True
             is_checked[limits.tree.root] = False
             for interval in pending:
-                for number in result.active.rows[interval]:
-                    if number // count == kind:
-                        is_checked[number % count, interval] = False
+                for row_id in result.active.rows[interval]:
+                    if row_id // count == kind:
+                        is_checked[row_id % count, interval] = False
             buses, intervals = np.nonzero(is_checked)
             activity = np.ascontiguousarray(drop[buses, intervals])
             if kind == 1:
@@ -253,18 +265,22 @@ class Slacks:
         rated = limits.rated.tolist()
         if not rated:
             return
-        scaled = encode([2**FACTOR_BITS])
+        scale = encode([2**FACTOR_BITS])
         for base, is_reactive in ((self.flow.active, False), (self.flow.reactive, True)):
-            wide = PRIME_FIELD.scale(scaled, np.ascontiguousarray(base[rated]).reshape(-1, 2))
-            wide = wide.reshape(len(rated), -1, 2)
-            flows = self._subtract_price_effect(
-                result, wide, "reactive" if is_reactive else "active"
+            scaled_flows = PRIME_FIELD.scale(
+                scale, np.ascontiguousarray(base[rated]).reshape(-1, 2)
             )
-            charge = params.charging_flow[limits.rated] if is_reactive else np.zeros(len(rated))
-            inside = np.minimum(BOX_FRACTION * self._ratings(pending), BOX_MAX) - params.inner
+            scaled_flows = scaled_flows.reshape(len(rated), -1, 2)
+            flows = self._subtract_price_effect(
+                result, scaled_flows, "reactive" if is_reactive else "active"
+            )
+            charging_flow = (
+                params.charging_flow[limits.rated] if is_reactive else np.zeros(len(rated))
+            )
+            box = np.minimum(BOX_FRACTION * self._ratings(pending), BOX_MAX) - params.inner
             for sign in (1.0, -1.0):
                 self._screen_flows(
-                    checks, rated, flows, inside + sign * charge[:, np.newaxis], sign, pending
+                    checks, rated, flows, box + sign * charging_flow[:, np.newaxis], sign, pending
                 )
 
     def _ratings(self, pending: list[int]) -> Floats:
@@ -298,10 +314,10 @@ class Slacks:
         """Compare all sides of some branches' polygons in some intervals."""
         checks, count = Checks(), self.register.bus_count
         for interval, bus in branches:
-            numbers = (2 + np.arange(POLYGON_SIDES)) * count + bus
-            is_checked = [number not in result.active.rows[interval] for number in numbers.tolist()]
+            row_ids = (2 + np.arange(POLYGON_SIDES)) * count + bus
+            is_checked = [row_id not in result.active.rows[interval] for row_id in row_ids.tolist()]
             slacks = self._side_slacks(result, bus, interval)[is_checked]
-            checks.add_all("row", [interval] * len(slacks), numbers[is_checked], slacks)
+            checks.add_all("row", [interval] * len(slacks), row_ids[is_checked], slacks)
         return checks
 
     def _side_slacks(self, result: StepResult, bus: int, interval: int) -> Words:
@@ -314,15 +330,15 @@ class Slacks:
 
     def _polygon_slacks(self, duals: Words, bus: int, interval: int) -> Words:
         params, dual = self.register, self._problem.encoded[interval].dual
-        numbers = [(2 + side) * params.bus_count + bus for side in range(POLYGON_SIDES)]
+        row_ids = [(2 + side) * params.bus_count + bus for side in range(POLYGON_SIDES)]
         flow = np.array([self.flow.active[bus, interval], self.flow.reactive[bus, interval]])
         activity = _multiply_public(np.array(SIDES), flow)
-        rows = [params.row(number) for number in numbers]
+        rows = [params.row(row_id) for row_id in row_ids]
         active, reactive = (np.array([[row[k] * row[3]] for row in rows]) for k in (0, 1))
         sensitivity = added(dual.active * (active * params.inverse_penalty_p))
         sensitivity = sensitivity + added(dual.reactive * (reactive * params.inverse_penalty_q))
         correction = _multiply_public(sensitivity * params.unit * params.softness[interval], duals)
-        bounds = self._bounds(numbers, [interval] * POLYGON_SIDES)
+        bounds = self._bounds(row_ids, [interval] * POLYGON_SIDES)
         return PRIME_FIELD.add(PRIME_FIELD.subtract(bounds, activity), correction)
 
 
@@ -338,5 +354,5 @@ def _negate_where(values: Words, mask: list[bool]) -> Words:
 
 def _multiply_public(matrix: Floats, shares: Words) -> Words:
     """Multiply shares by a public matrix, whose entries add 30 fractional bits."""
-    words = encode_words(factors(matrix).ravel()).reshape(*matrix.shape, 2)
-    return apply_matrix(words, np.ascontiguousarray(shares))
+    encoded = encode_words(factors(matrix).ravel()).reshape(*matrix.shape, 2)
+    return apply_matrix(encoded, np.ascontiguousarray(shares))

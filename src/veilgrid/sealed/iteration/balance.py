@@ -1,4 +1,11 @@
-"""Residual balancing on shares: find the intervals whose penalties should change [sealed 4.7]."""
+"""Residual balancing on shares: find the intervals whose penalties should change [sealed 4.7].
+
+A site's *state* is its ADMM iterate: its demand plus its price divided by its penalty. A site's
+*target* is the demand towards which the ADMM penalty pulls it. The *network step* is the ADMM
+update that projects the sites' states onto the network's limits and yields the prices. A *price
+unit* is the highest tariff, rounded up to a power of two. A value at *scale* ``2**k`` is a
+fixed-point integer with ``k`` fractional bits.
+"""
 
 from collections.abc import Mapping, Sequence
 from typing import Any, Final
@@ -21,10 +28,10 @@ from veilgrid.sealed.iteration.past_states import (
 from veilgrid.sealed.iteration.program import PricedStep
 
 MOVE_BITS: Final = 26
-"""Fractional bits of the moves of prices and targets, in price units."""
+"""Fractional bits of the changes of prices and targets, in price units."""
 
 WEIGHT_BITS: Final = 8
-"""Fractional bits of the inverse penalties that weigh the squared moves."""
+"""Fractional bits of the inverse penalties that weigh the squared changes."""
 
 _FACTOR: Final = int(BALANCE_FACTOR)
 _HIGH: Final = int(IntervalBalance.HIGH**2)
@@ -44,28 +51,33 @@ def find_unbalanced_intervals(
         The states and the network steps by iteration.
     iterations
         The iterations whose changes from the preceding iteration are summed.
+
+    Returns
+    -------
+    dict
+        The intervals whose penalties should rise (``stiffer``) and fall (``softer``).
     """
     params, interval_count = priced[iterations[-1]].register, sent.interval_count
     past = PastStates(mpc, sent)
     needed = sorted({*iterations, *(k - 1 for k in iterations)})
     prices = {k: site_prices(priced[k].step(mpc), sent.buses) for k in needed}
-    price_moves = [(prices[k] - prices[k - 1]) * _FACTOR for k in iterations]
-    target_moves = [_target_move(mpc, past, priced, prices, k) for k in iterations]
+    price_changes = [(prices[k] - prices[k - 1]) * _FACTOR for k in iterations]
+    target_changes = [_target_move(mpc, past, priced, prices, k) for k in iterations]
     shift = POWER_BITS + FACTOR_BITS + _FACTOR.bit_length() - 1 - MOVE_BITS
-    wide = concatenate([*price_moves, *target_moves]).claim(COMPARED_BOUND)
-    moves = yield from mpc.truncate_nearly(wide, shift)
+    untruncated = concatenate([*price_changes, *target_changes]).claim(COMPARED_BOUND)
+    changes = yield from mpc.truncate_nearly(untruncated, shift)
     inverses = np.array([inverse_penalties(priced[k].register, sent.buses) for k in iterations] * 2)
-    weighted = scale_elements(mpc, moves, np.ceil(inverses * 2.0**WEIGHT_BITS).astype(np.int64))
-    by_interval = np.arange(len(moves)).reshape(2, -1, interval_count).swapaxes(1, 2).ravel()
-    width = len(moves) // (2 * interval_count)
-    squares = yield from mpc.inner(moves[by_interval], weighted[by_interval].claim(1), width)
-    price_moved, target_moved = squares[:interval_count], squares[interval_count:]
-    highest = float(np.max(np.abs(params.buy))) / params.unit
-    threshold = round(IntervalBalance.LEAST * highest * 2.0 ** (2 * MOVE_BITS + WEIGHT_BITS))
+    weighted = scale_elements(mpc, changes, np.ceil(inverses * 2.0**WEIGHT_BITS).astype(np.int64))
+    by_interval = np.arange(len(changes)).reshape(2, -1, interval_count).swapaxes(1, 2).ravel()
+    width = len(changes) // (2 * interval_count)
+    squares = yield from mpc.inner(changes[by_interval], weighted[by_interval].claim(1), width)
+    price_squares, target_squares = squares[:interval_count], squares[interval_count:]
+    highest_tariff = float(np.max(np.abs(params.buy))) / params.unit
+    threshold = round(IntervalBalance.LEAST * highest_tariff * 2.0 ** (2 * MOVE_BITS + WEIGHT_BITS))
     slack = concatenate(
         [
-            mpc.constant([threshold]) - price_moved + target_moved * _HIGH,
-            mpc.constant([threshold * _LOW]) - target_moved + price_moved * _LOW,
+            mpc.constant([threshold]) - price_squares + target_squares * _HIGH,
+            mpc.constant([threshold * _LOW]) - target_squares + price_squares * _LOW,
         ]
     )
     is_balanced = yield from not_negative(mpc, slack, COMPARED_BOUND)
@@ -82,10 +94,10 @@ def _target_move(
     prices: Mapping[int, Shares],
     iteration: int,
 ) -> Shares:
-    """Return the penalty times the move of the target ``state - price / penalty``, scale 2**64."""
+    """Return the penalty times the change of ``state - price / penalty``, at scale 2**64."""
     now, before = priced[iteration].register, priced[iteration - 1].register
     penalties = fixed_point_penalties(now, past.sent.buses)
     ratio = np.broadcast_to(_FACTOR * before.softness / now.softness, penalties.shape)
-    state_move = scale_elements(mpc, past.state(iteration) - past.state(iteration - 1), penalties)
+    state_change = scale_elements(mpc, past.state(iteration) - past.state(iteration - 1), penalties)
     previous_price = scale_elements(mpc, prices[iteration - 1], ratio.astype(np.int64))
-    return (state_move - prices[iteration]) * _FACTOR + previous_price
+    return (state_change - prices[iteration]) * _FACTOR + previous_price

@@ -3,6 +3,13 @@
 For a fixed active set, the free dual variables of an interval are a public matrix times the shared
 states plus a constant. Only their truncation needs communication [sealed 3.1]. In array shapes, the
 last axis *word* holds the two 64-bit words of a field element.
+
+The *network step* is the ADMM update that projects the sites' states onto the network's limits and
+yields the prices. A site's *state* is its ADMM iterate: its demand plus its price divided by its
+penalty. A *row* is one linear network constraint: a voltage limit, or one side of the polygon that
+approximates a branch rating. The *working set* holds the rows that have been found violated so far,
+and an *entry* is one dual variable. A *price unit* is the highest tariff, rounded up to a power of
+two. A value at *scale* ``2**k`` is a fixed-point integer with ``k`` fractional bits.
 """
 
 import hashlib
@@ -32,10 +39,10 @@ from veilgrid.sealed.iteration.active_set import AT_HIGH, FREE, ActiveSet
 from veilgrid.sealed.iteration.tree_sums import lossless_drops, subtree_sums
 
 COMPARED_BOUND: Final = 2**77
-"""Claimed bound of compared values; an input beyond it can only falsify comparison results."""
+"""Assumed bound of compared values; an input beyond it can only falsify comparison results."""
 
 NEAR_PARTIES_MAX: Final = 4
-"""With more parties, the rounding errors of all key sets add up to more than the tolerance."""
+"""The most parties for which the error of approximate truncation stays within the tolerance."""
 
 
 FRESH_GRAIN: Final = POWER_BITS - 12
@@ -52,7 +59,21 @@ ENTRY_MAX: Final = 2.0**30
 
 
 class Dual(NamedTuple):
-    """One interval's dual problem: its working set, and the affine map to its free variables."""
+    """One interval's dual problem: its working set, and the affine map to its free variables.
+
+    Attributes
+    ----------
+    numbers
+        The rows of the working set.
+    active, reactive, bounds
+        The coefficients (entry, bus) and right-hand sides of the power balance and these rows.
+    low, high
+        The bounds of the dual variables.
+    free, fixed
+        The indices of the free variables, and the values of all variables at their bounds.
+    map_p, map_q, offset
+        The affine map from the active and reactive states to the free variables.
+    """
 
     numbers: tuple[int, ...]
     active: Floats
@@ -72,10 +93,9 @@ class EncodedDual(NamedTuple):
 
     Attributes
     ----------
-    factors : (free entry, bus and kind, word), or (1, word) if the working set has no rows
-    offset : (free entry, word), scale 2**62 price units, with half a step of truncation
-    fixed : (entry, word), scale 2**32 price units
-    low : (free entry, word), scale 2**32 price units
+    factors : (free entry, active then reactive bus, word), or (1, word) if the working set has no
+    rows offset : (free entry, word), scale 2**62 price units, with half a step of truncation fixed
+    : (entry, word), scale 2**32 price units low : (free entry, word), scale 2**32 price units
         The free entries' lower bounds.
     response : (entry, word), scale 2**30
         The amount by which each dual variable lowers the import at the substation.
@@ -128,7 +148,7 @@ class Entries(NamedTuple):
             np.array(free, np.int64),
             np.repeat(np.arange(len(encoded), dtype=np.int64), np.diff(starts)),
             np.array(
-                [number for encoded in encoded for number in (0, *encoded.dual.numbers)], np.int64
+                [row_id for encoded in encoded for row_id in (0, *encoded.dual.numbers)], np.int64
             ),
             np.concatenate([encoded.fixed for encoded in encoded]),
             np.concatenate([encoded.response for encoded in encoded]),
@@ -138,14 +158,15 @@ class Entries(NamedTuple):
 
 @dataclass(frozen=True)
 class Flow:
-    """Shared flows and voltage drops (bus, interval, word) of given demands, before correction.
+    """Shared flows and voltage drops (bus, interval, word) of given demands, without losses.
 
     Attributes
     ----------
     active, reactive : scale 2**32
         The flow through the branch that feeds each bus.
     drop : scale 2**62
-        ``path 2 (r P + x Q)``: how far the squared voltage lies below the substation's.
+        The sum of ``2 (r P + x Q)`` along the path from the substation, which is the drop of the
+        squared voltage.
     """
 
     active: Words
@@ -196,17 +217,17 @@ class StepResult:
     ) -> Shares:
         """Return prices of some buses, (bus * interval,), scale 2**62 price units.
 
-        ``is_ray`` leaves out the substation's price: what remains comes from network rows.
+        ``is_ray`` leaves out the substation's price, so that only the congestion part remains.
         """
         interval_count = len(self.duals)
-        wide = np.zeros((len(buses), interval_count, 2), np.uint64)
+        energy_prices = np.zeros((len(buses), interval_count, 2), np.uint64)
         if not (is_reactive or is_ray):
             price = np.concatenate([dual[:1] for dual in self.duals])
-            wide[:] = PRIME_FIELD.scale(encode([2**FACTOR_BITS]), price)
-        total = wide.reshape(-1, 2)
-        intervals = [interval for interval, numbers in enumerate(self.numbers) for _ in numbers]
+            energy_prices[:] = PRIME_FIELD.scale(encode([2**FACTOR_BITS]), price)
+        total = energy_prices.reshape(-1, 2)
+        intervals = [interval for interval, row_ids in enumerate(self.numbers) for _ in row_ids]
         if intervals:  # Each row adds its shadow price times the bus's factor.
-            rows = (self.register.row(number) for numbers in self.numbers for number in numbers)
+            rows = (self.register.row(row_id) for row_ids in self.numbers for row_id in row_ids)
             weights = factors(np.array([row[is_reactive] for row in rows])[:, buses].T)
             entries = np.concatenate([dual[1:] for dual in self.duals])
             parts = PRIME_FIELD.multiply(encode_words(weights), np.tile(entries, (len(buses), 1)))
@@ -218,16 +239,16 @@ class StepResult:
 
     def entries(self, interval: int, numbers: tuple[int, ...]) -> Words:
         """Return an interval's price and some shadow prices, zero outside the working set."""
-        indices = {number: index for index, number in enumerate(self.numbers[interval], 1)}
+        indices = {row_id: index for index, row_id in enumerate(self.numbers[interval], 1)}
         padded = np.concatenate([self.duals[interval], PRIME_FIELD.zeros(1)])
-        return padded[[0, *(indices.get(number, -1) for number in numbers)]]
+        return padded[[0, *(indices.get(row_id, -1) for row_id in numbers)]]
 
     def rent(self) -> Shares:
         """Return the total congestion rent as one element, at scale 2**62 price units."""
         bounds = [
-            0.0 if number is None else self.register.bound(number, interval)
-            for interval, numbers in enumerate(self.numbers)
-            for number in (None, *numbers)
+            0.0 if row_id is None else self.register.bound(row_id, interval)
+            for interval, row_ids in enumerate(self.numbers)
+            for row_id in (None, *row_ids)
         ]
         encoded = encode_public(np.array(bounds), FACTOR_BITS)
         total = PRIME_FIELD.inner(np.concatenate(self.duals), encoded)
@@ -296,30 +317,32 @@ class Duals:
     ) -> Steps[StepResult]:
         """Return the dual solution, quantised to the resolution at which prices may be revealed.
 
-        In ``fresh`` intervals, whose active set changed recently, the resolution is
-        :func:`fresh_grain` or coarser. Steps are counted from the lower bounds, so that rounding
-        preserves those. Coarse steps are instead counted from the ``former`` dual and rounded
-        towards it. Otherwise a converged price could jump by up to one step and keep changing the
-        active set.
+        In the ``recently_changed`` intervals, at least :func:`recent_hidden_bits` low bits are
+        dropped. Quantisation steps are counted from the lower bounds, so that rounding preserves
+        those. Coarse steps are instead counted from the dual of the ``previous`` network step and
+        rounded towards it. Otherwise a converged price could jump by up to one step and keep
+        changing the active set.
         """
-        grain = self.register.grain
-        coarse_grains = {t: fresh_grain(self.register, t) for t in fresh}
-        grains = [max(grain, coarse_grains.get(t, 0)) for t in range(len(self.encoded))]
-        counts = [len(encoded.dual.free) for encoded in self.encoded]
+        default_bits = self.register.grain
+        coarse_bits = {t: fresh_grain(self.register, t) for t in fresh}
+        hidden_bits = [max(default_bits, coarse_bits.get(t, 0)) for t in range(len(self.encoded))]
+        free_counts = [len(encoded.dual.free) for encoded in self.encoded]
         origins = {
             t: former.entries(t, self.encoded[t].dual.numbers)[list(self.encoded[t].dual.free)]
             for t in fresh
-            if former is not None and grain < coarse_grains[t] and counts[t]
+            if former is not None and default_bits < coarse_bits[t] and free_counts[t]
         }
-        return (yield from self._quantise(active, count, untruncated, np.array(grains), origins))
+        return (
+            yield from self._quantise(active, count, untruncated, np.array(hidden_bits), origins)
+        )
 
     def solve_approximately(
         self, active: ActiveSet, count: int, untruncated: Words
     ) -> Steps[StepResult]:
         """Return the dual to within a few units of ``2**-32``, enough to update the active set."""
         if self._mpc.n > NEAR_PARTIES_MAX:
-            no_grains = np.zeros(len(self.encoded), dtype=np.int64)
-            return (yield from self._quantise(active, count, untruncated, no_grains, {}))
+            no_hidden_bits = np.zeros(len(self.encoded), dtype=np.int64)
+            return (yield from self._quantise(active, count, untruncated, no_hidden_bits, {}))
         values = untruncated
         if len(untruncated):
             shared = self._mpc.wrap(untruncated, COMPARED_BOUND)
@@ -346,32 +369,35 @@ class Duals:
         distances = PRIME_FIELD.subtract(
             untruncated, PRIME_FIELD.scale(encode([2**FACTOR_BITS]), values)
         )
-        sizes = grains[self.entries.intervals[self.entries.free]]
-        by_size = {size: np.flatnonzero(sizes == size) for size in sorted(set(sizes.tolist()))}
+        bit_counts = grains[self.entries.intervals[self.entries.free]]
+        by_bit_count = {
+            bit_count: np.flatnonzero(bit_counts == bit_count)
+            for bit_count in sorted(set(bit_counts.tolist()))
+        }
         signed = set(grains[list(origins)].tolist())
         rounded = yield from together(
             *(
-                self._round_distances(distances[indices], size, is_signed=size in signed)
-                for size, indices in by_size.items()
+                self._round_distances(distances[indices], bit_count, is_signed=bit_count in signed)
+                for bit_count, indices in by_bit_count.items()
             )
         )
-        for indices, offsets in zip(by_size.values(), rounded, strict=True):
+        for indices, offsets in zip(by_bit_count.values(), rounded, strict=True):
             values[indices] = PRIME_FIELD.add(values[indices], offsets)
         return self._result(active, count, values)
 
     def _round_distances(self, distances: Words, size: int, *, is_signed: bool) -> Steps[Words]:
         """Round distances of scale 2**62 towards zero, to multiples of ``2**size`` at 2**32."""
-        mpc, wide = self._mpc, self._mpc.wrap(distances, COMPARED_BOUND)
-        signs = [mpc.is_negative(wide)] if is_signed else []
-        down, *up = yield from together(mpc.truncate_bounded(wide, FACTOR_BITS + size), *signs)
+        mpc, shares = self._mpc, self._mpc.wrap(distances, COMPARED_BOUND)
+        signs = [mpc.is_negative(shares)] if is_signed else []
+        down, *up = yield from together(mpc.truncate_bounded(shares, FACTOR_BITS + size), *signs)
         return PRIME_FIELD.scale(encode([2**size]), sum(up, down).data)
 
     def _result(self, active: ActiveSet, count: int, free_values: Words) -> StepResult:
         values = self.entries.fixed.copy()
         values[self.entries.free] = free_values
         duals = [values[first:last] for first, last in pairwise(self.entries.starts.tolist())]
-        numbers = [encoded.dual.numbers for encoded in self.encoded]
-        return StepResult(self.register, active, duals, numbers, count)
+        row_ids = [encoded.dual.numbers for encoded in self.encoded]
+        return StepResult(self.register, active, duals, row_ids, count)
 
     def zero_price_step(self, active: ActiveSet) -> StepResult:
         """Return a step in which every price is zero, so that each target equals its state."""
@@ -381,13 +407,13 @@ class Duals:
 
 
 def fresh_grain(params: Register, interval: int) -> int:
-    """Return :data:`FRESH_GRAIN`, increased where the penalties were raised.
+    """Return :data:`RECENT_HIDDEN_BITS`, increased where the penalties were raised.
 
     A price responds to the others' demands in proportion to the penalties, so its quantisation step
     must grow with them.
     """
-    stiffness = 1.0 if params.stiffness is None else float(params.stiffness[interval])
-    return FRESH_GRAIN + (max(math.ceil(stiffness), 1) - 1).bit_length()
+    penalty_scale = 1.0 if params.stiffness is None else float(params.stiffness[interval])
+    return FRESH_GRAIN + (max(math.ceil(penalty_scale), 1) - 1).bit_length()
 
 
 def to_fixed_point(value: float, bits: int) -> int:
@@ -416,8 +442,8 @@ def encode_public(values: Floats, bits: int) -> Words:
     invariant(largest < 2.0**94, "public numbers are in range")
     high = np.floor(scaled / 2.0**32)
     low = (scaled - high * 2.0**32).astype(np.int64)
-    words = PRIME_FIELD.scale(encode([2**32]), encode_words(high.astype(np.int64)))
-    return np.asarray(PRIME_FIELD.add(words, encode_words(low)))
+    encoded_high = PRIME_FIELD.scale(encode([2**32]), encode_words(high.astype(np.int64)))
+    return np.asarray(PRIME_FIELD.add(encoded_high, encode_words(low)))
 
 
 def coefficients_digest(params: Register, active: ActiveSet) -> bytes:
@@ -433,20 +459,20 @@ def coefficients_digest(params: Register, active: ActiveSet) -> bytes:
 
 def _encoded_duals(params: Register, active: ActiveSet) -> list[EncodedDual]:
     """Return each interval's dual on a fixed active set."""
-    prepared, duals = params.prepared, []
+    cache, duals = params.prepared, []
     terms = zip(
         *(array.tolist() for array in (params.buy, params.sell, params.softness)), strict=True
     )
-    for interval, (buy, sell, softness) in enumerate(terms):
+    for interval, (buy, sell, inverse_penalty_scale) in enumerate(terms):
         rows = active.rows[interval]
         # Without rows, intervals that have the same tariff share their dual problem.
         identity = (interval, params.inner, frozenset(rows.items())) if rows else (buy, sell)
-        key = (identity, active.price[interval], softness)
-        if key not in prepared:
-            prepared[key] = _encode_dual(params, active, interval)
-            if len(prepared) > _CACHED_DUALS * params.interval_count:
-                del prepared[next(iter(prepared))]
-        duals.append(prepared[key])
+        key = (identity, active.price[interval], inverse_penalty_scale)
+        if key not in cache:
+            cache[key] = _encode_dual(params, active, interval)
+            if len(cache) > _CACHED_DUALS * params.interval_count:
+                del cache[next(iter(cache))]
+        duals.append(cache[key])
     return duals
 
 
@@ -456,40 +482,40 @@ def _encode_dual(params: Register, active: ActiveSet, interval: int) -> EncodedD
     # Nearly dependent rows can give an entry that is too large to encode. Only its sign matters
     # then, so the row is scaled down.
     largest = np.maximum(np.abs(offset), np.abs(matrix).max(axis=1, initial=0.0))
-    excess = np.array(
+    divisors = np.array(
         [power_of_two_above(max(value / ENTRY_MAX, 1.0)) for value in largest.tolist()]
     )
-    matrix, offset = matrix / excess[:, np.newaxis], offset / excess
-    words = encode_public(matrix, FACTOR_BITS).reshape(*matrix.shape, 2)
+    matrix, offset = matrix / divisors[:, np.newaxis], offset / divisors
+    coefficients = encode_public(matrix, FACTOR_BITS).reshape(*matrix.shape, 2)
     if not dual.numbers:
-        words = words[:, 0]
+        coefficients = coefficients[:, 0]
     # Add half a step of the truncation that follows, so that it rounds to the nearest value.
     half = 2.0 ** -(POWER_BITS + 1)
     constant = encode_public(offset + half, POWER_BITS + FACTOR_BITS)
     low = encode_public(dual.low[list(dual.free)] / unit, POWER_BITS)
     fixed = encode_public(dual.fixed / unit, POWER_BITS)
-    response = added(dual.active * params.inverse_penalty_p) * params.softness[interval]
+    import_sensitivity = added(dual.active * params.inverse_penalty_p) * params.softness[interval]
     bounds = np.stack([dual.low, dual.high], axis=1)[list(dual.free)] / unit
-    encoded = encode_words(factors(response * unit))
-    return EncodedDual(dual, words, constant, fixed, low, encoded, bounds)
+    encoded = encode_words(factors(import_sensitivity * unit))
+    return EncodedDual(dual, coefficients, constant, fixed, low, encoded, bounds)
 
 
 def _build_dual(params: Register, active: ActiveSet, interval: int) -> Dual:
     """Prepare one interval's dual on a fixed active set."""
-    numbers = tuple(sorted(active.rows[interval]))
-    rows = [params.row(number) for number in numbers]
+    row_ids = tuple(sorted(active.rows[interval]))
+    rows = [params.row(row_id) for row_id in row_ids]
     rows_p = np.vstack([np.ones(params.bus_count), *(row[0] for row in rows)])
     rows_q = np.vstack([np.zeros(params.bus_count), *(row[1] for row in rows)])
     bounds = np.array(
         [0.0]
         + [
-            params.bound(number, interval) - params.inner / row[3]
-            for number, row in zip(numbers, rows, strict=True)
+            params.bound(row_id, interval) - params.inner / row[3]
+            for row_id, row in zip(row_ids, rows, strict=True)
         ]
     )
     low = np.array([params.sell[interval]] + [0.0] * len(rows))
     high = np.array([params.buy[interval]] + [params.shadow_price_max] * len(rows))
-    statuses = [active.price[interval], *(active.rows[interval][number] for number in numbers)]
+    statuses = [active.price[interval], *(active.rows[interval][row_id] for row_id in row_ids)]
     free = tuple(index for index, status in enumerate(statuses) if status == FREE)
     fixed = np.where(np.array(statuses) == AT_HIGH, high, low)
     gram = matmul(rows_p * params.inverse_penalty_p, rows_p.T) + matmul(
@@ -499,17 +525,19 @@ def _build_dual(params: Register, active: ActiveSet, interval: int) -> Dual:
     empty = np.zeros((0, params.bus_count))
     if not free:
         return Dual(
-            numbers, rows_p, rows_q, bounds, low, high, free, fixed, empty, empty, np.zeros(0)
+            row_ids, rows_p, rows_q, bounds, low, high, free, fixed, empty, empty, np.zeros(0)
         )
-    inside = list(free)
-    outside = [index for index in range(len(statuses)) if index not in free]
-    reduced = gram[np.ix_(inside, inside)]
-    reduced = reduced + 1e-13 * float(np.diag(gram).max()) * np.eye(len(inside))
+    free_indices = list(free)
+    fixed_indices = [index for index in range(len(statuses)) if index not in free]
+    reduced = gram[np.ix_(free_indices, free_indices)]
+    reduced = reduced + 1e-13 * float(np.diag(gram).max()) * np.eye(len(free_indices))
     inverted = inverse(reduced)
-    fixed_effect = matmul(gram[np.ix_(inside, outside)], fixed[outside, np.newaxis])[:, 0]
-    constant = bounds[inside] + fixed_effect
+    fixed_effect = matmul(
+        gram[np.ix_(free_indices, fixed_indices)], fixed[fixed_indices, np.newaxis]
+    )[:, 0]
+    constant = bounds[free_indices] + fixed_effect
     return Dual(
-        numbers,
+        row_ids,
         rows_p,
         rows_q,
         bounds,
@@ -517,7 +545,7 @@ def _build_dual(params: Register, active: ActiveSet, interval: int) -> Dual:
         high,
         free,
         fixed,
-        matmul(inverted, rows_p[inside]),
-        matmul(inverted, rows_q[inside]),
+        matmul(inverted, rows_p[free_indices]),
+        matmul(inverted, rows_q[free_indices]),
         -matmul(inverted, constant[:, np.newaxis])[:, 0],
     )

@@ -3,6 +3,11 @@
 A site that could start anywhere could steer the prices so that they reveal the others' demand. Its
 first active demand must therefore be within the bounds of its bid, and its first reactive demand is
 the load in its bid.
+
+A site's *bid* is its secret-shared optimisation problem, to which it commits at gate closure. A
+site's *state* is its ADMM iterate: its demand plus its price divided by its penalty. A site's
+*shape* is the public structure of its problem: its dimensions and sparsity pattern. In array
+shapes, the axis *word* holds the two 64-bit words of a field element.
 """
 
 from collections.abc import Mapping, Sequence
@@ -77,8 +82,10 @@ class FirstStates:
             return []
         all_slacks = self._mpc.wrap(np.concatenate(slacks), 1)
         is_within = yield from not_negative(self._mpc, all_slacks, 2 * STATE_MAX)
-        fits = [bool(site_bits.all()) for site_bits in np.array(is_within).reshape(len(buses), -1)]
-        return [bus for bus, is_valid in zip(buses, fits, strict=True) if not is_valid]
+        site_verdicts = [
+            bool(site_bits.all()) for site_bits in np.array(is_within).reshape(len(buses), -1)
+        ]
+        return [bus for bus, is_valid in zip(buses, site_verdicts, strict=True) if not is_valid]
 
     def _demand_range(self, bus: int) -> tuple[Words, Words]:
         """Return the lowest and highest demand that a bid's bounds allow, (interval, word)."""

@@ -1,4 +1,11 @@
-"""The sites' secret-shared inputs, and the private outputs to each site [sealed 3.4, 4.2]."""
+"""The sites' secret-shared inputs, and the private outputs to each site [sealed 3.4, 4.2].
+
+A *task* is one of the consecutive MPC computations that make up a day. A party's *mailbox* holds
+the sites' submissions to one task. A site's *bid* is its secret-shared optimisation problem, to
+which it commits at gate closure. A site's *fallback* is its uncoordinated schedule, which it
+follows if it is excluded. The *settlement agent* collects and pays out the sites' payments. In
+array shapes, the axis *word* holds the two 64-bit words of a field element.
+"""
 
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass
@@ -35,11 +42,13 @@ class AcceptedInputs:
 def accept_inputs(mpc: Engine, mailbox: Mailbox, bound: int) -> Steps[AcceptedInputs]:
     """Return the vectors on which all parties agree, without a range check [sealed 4.2]."""
     names = sorted(mailbox.clients)
-    flags: dict[str, str] = {}
-    agreed = yield from agree_on_submissions(mpc, mailbox, names, flags)
+    rejection_reasons: dict[str, str] = {}
+    agreed = yield from agree_on_submissions(mpc, mailbox, names, rejection_reasons)
     accepted = [name for name in names if name in agreed]
     vectors = dict(zip(map(bus_of, accepted), _vectors(mpc, mailbox, accepted, bound), strict=True))
-    return AcceptedInputs(vectors, {bus_of(name): reason for name, reason in flags.items()})
+    return AcceptedInputs(
+        vectors, {bus_of(name): reason for name, reason in rejection_reasons.items()}
+    )
 
 
 def vector(
@@ -50,7 +59,7 @@ def vector(
 
 
 def vectors_of(mpc: Engine, mailbox: Mailbox, bound: int) -> dict[int, Shares]:
-    """Return shares of all vectors, by bus, of a task in which every site's message counted."""
+    """Return shares of all vectors, by bus, of a task that accepted every site's message."""
     names = sorted(mailbox.clients)
     return dict(zip(map(bus_of, names), _vectors(mpc, mailbox, names, bound), strict=True))
 
@@ -79,7 +88,7 @@ OUT_OF_RANGE: Final = "a number out of range"
 
 
 Runs = Sequence[tuple[int, int]]
-"""Lengths and bounds of the parts of a vector."""
+"""The length and the bound of each consecutive segment of a vector."""
 
 
 def check_ranges(
@@ -96,9 +105,9 @@ def check_ranges(
         client_of(bus, ""): BoundedVector(shares.data, runs[bus])
         for bus, shares in inputs.vectors.items()
     }
-    for label, (vectors, extra_runs) in (extra or {}).items():
+    for label, (vectors, extra_segments) in (extra or {}).items():
         parts |= {
-            client_of(bus, label): BoundedVector(shares.data, extra_runs)
+            client_of(bus, label): BoundedVector(shares.data, extra_segments)
             for bus, shares in vectors.items()
         }
     violations = yield from out_of_range(mpc, parts)
@@ -185,7 +194,7 @@ class Pads:
     absent
         Buses without a valid bid, which receive no output.
     purpose
-        The task's session.
+        The task's session identifier, from which its pads are derived.
     """
 
     bids: Mailbox

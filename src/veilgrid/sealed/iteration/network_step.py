@@ -6,6 +6,12 @@ shadow price of each network constraint (row) between zero and a ceiling. For a 
 the solution is a public matrix times the shared states. Secure comparisons find the variables that
 leave their bounds and the violated constraints, and only these bits are opened. They reveal which
 limits bind and whether the substation imports or exports, but never a value.
+
+A site's *state* is its ADMM iterate: its demand plus its price divided by its penalty. The *working
+set* holds the rows that have been found violated so far, and a *pass* checks one active set.
+:data:`.active_set.Move` lists the kinds of violations; the further kind ``screen`` marks a branch
+whose flow must be compared with the whole polygon that approximates its rating. A value at *scale*
+``2**k`` is a fixed-point integer with ``k`` fractional bits.
 """
 
 from collections.abc import Collection
@@ -56,7 +62,7 @@ OTHER_SLACK_BOUND: Final = 2**72 - 2**50
 """Bound (1,024 per-unit) of a step's slacks outside the working set; plans use all bits."""
 
 OTHER_DROPPED_BITS: Final = 38
-"""Low bits of those slacks that a step ignores; the check of the answers finds what it misses."""
+"""Low bits of those slacks that a step ignores; the check of the solutions finds the rest."""
 
 UNMET_BITS: Final = 10
 """Fractional bits of the per-unit violations that are revealed on an infeasible day."""
@@ -96,21 +102,21 @@ def network_step(
     Returns
     -------
     StepResult
-        If the active set has not settled after :data:`PASSES_MAX` passes, the prices are within
+        If the active set has not converged after :data:`PASSES_MAX` passes, the prices are within
         their bounds but are not the exact solution for the states.
     """
     duals = Duals(mpc, params, state_p, state_q)
     slacks = Slacks(duals)
 
-    def coarse(final: ActiveSet) -> Collection[int]:
+    def coarse_intervals(final: ActiveSet) -> Collection[int]:
         return () if fresh is None else {*fresh, *changed_intervals(active, final)}
 
     current = active.copy()
     tried: set[Key] = set()
     feasible_sets: dict[int, tuple[int, dict[int, int]]] = {}
     pending = list(range(params.interval_count))
-    for count in range(1, PASSES_MAX + 1):
-        if count > 1:
+    for pass_count in range(1, PASSES_MAX + 1):
+        if pass_count > 1:
             # The coefficients of the first active set were compared when the task began.
             yield from mpc.same(coefficients_digest(params, current))
         untruncated = duals.free_variables(current)
@@ -119,34 +125,36 @@ def network_step(
             yield from mpc.preprocess(
                 _comparison_count(current, len(untruncated)), PREPROCESSED_PASSES
             )
-        _, (violations, is_possible), exact = yield from together(
+        _, (violations, is_in_range), exact = yield from together(
             mpc.agree(),
             _find_violations(
                 mpc,
                 duals,
                 slacks,
-                duals.solve_approximately(current, count, untruncated),
+                duals.solve_approximately(current, pass_count, untruncated),
                 untruncated,
                 pending,
                 scope,
             ),
-            duals.solve_quantised(current, count, untruncated, coarse(current), former),
+            duals.solve_quantised(
+                current, pass_count, untruncated, coarse_intervals(current), former
+            ),
         )
         result: StepResult = exact
         if not violations:
-            return replace(result, is_possible=is_possible)
+            return replace(result, is_possible=is_in_range)
         pending = sorted({interval for _, interval, *_ in violations})
         exceeded = _entering_candidates(violations)
         worst = yield from _most_violated(mpc, exceeded)
         moves = [
-            (kind, interval, number) for kind, interval, number, _ in violations if kind != "row"
+            (kind, interval, row_id) for kind, interval, row_id, _ in violations if kind != "row"
         ]
-        moves += [("row", interval, number) for interval, number in worst]
+        moves += [("row", interval, row_id) for interval, row_id in worst]
         rows = [
-            (kind, interval, number) for kind, interval, number, _ in violations if kind == "row"
+            (kind, interval, row_id) for kind, interval, row_id, _ in violations if kind == "row"
         ]
-        is_single = count > PASSES_AT_ONCE
-        current = next_active_set(params, current, moves, rows, tried, is_single=is_single)
+        is_one_at_a_time = pass_count > PASSES_AT_ONCE
+        current = next_active_set(params, current, moves, rows, tried, is_single=is_one_at_a_time)
         _remember_feasible(feasible_sets, result.active, pending, violations)
     # These prices are dual feasible, so their bounds are valid; the targets violate some rows.
     for interval in pending:
@@ -154,7 +162,7 @@ def network_step(
     yield from mpc.same(coefficients_digest(params, current))
     return (
         yield from duals.solve_quantised(
-            current, PASSES_MAX + 1, duals.free_variables(current), coarse(current)
+            current, PASSES_MAX + 1, duals.free_variables(current), coarse_intervals(current)
         )
     )
 
@@ -185,9 +193,11 @@ def _find_violations(
         _signs(mpc, working, COMPARED_BOUND, DROPPED_BITS),
         _signs(mpc, others, OTHER_SLACK_BOUND, OTHER_DROPPED_BITS),
     )
-    beyond, violated, exceeding = yield from mpc.open_signs(*signs)
+    out_of_range, violated, exceeding = yield from mpc.open_signs(*signs)
     violations = working.violations(violated) + others.violations(exceeding)
-    return (yield from _refine_screened(mpc, slacks, approximate, violations)), not any(beyond)
+    return (yield from _refine_screened(mpc, slacks, approximate, violations)), not any(
+        out_of_range
+    )
 
 
 def _signs(mpc: Mpc, checks: Checks, bound: int, dropped_bits: int) -> Steps[SignBits]:
@@ -217,19 +227,19 @@ def _remember_feasible(
     violations: list[Violation],
 ) -> None:
     """Remember the active sets of intervals in which every variable is within its bounds."""
-    unsettled = {interval for kind, interval, *_ in violations if kind not in ("row", "free")}
+    dual_infeasible = {interval for kind, interval, *_ in violations if kind not in ("row", "free")}
     for interval in pending:
-        if interval not in unsettled:
+        if interval not in dual_infeasible:
             feasible_sets[interval] = (active.price[interval], dict(active.rows[interval]))
 
 
 def _entering_candidates(violations: list[Violation]) -> dict[int, list[tuple[int, Words]]]:
     """Return the violated rows of intervals whose dual variables are all within their bounds."""
-    unsettled = {interval for kind, interval, *_ in violations if kind != "row"}
+    dual_infeasible = {interval for kind, interval, *_ in violations if kind != "row"}
     candidates: dict[int, list[tuple[int, Words]]] = {}
-    for kind, interval, number, value in violations:
-        if kind == "row" and interval not in unsettled:
-            candidates.setdefault(interval, []).append((number, value))
+    for kind, interval, row_id, value in violations:
+        if kind == "row" and interval not in dual_infeasible:
+            candidates.setdefault(interval, []).append((row_id, value))
     return candidates
 
 
@@ -237,30 +247,30 @@ def _most_violated(
     mpc: Mpc, exceeded: dict[int, list[tuple[int, Words]]]
 ) -> Steps[list[tuple[int, int]]]:
     """Reveal the most violated row of each interval, found by a tournament on shares."""
-    settled = [(t, rows[0][0]) for t, rows in exceeded.items() if len(rows) == 1]
+    uncontested = [(t, rows[0][0]) for t, rows in exceeded.items() if len(rows) == 1]
     groups = {t: rows for t, rows in exceeded.items() if len(rows) > 1}
     if not groups:
-        return settled
+        return uncontested
     size = 1 << (max(len(rows) for rows in groups.values()) - 1).bit_length()
     zero = mpc.constant([0]).data
-    values, numbers = [], []
+    values, row_ids = [], []
     for rows in groups.values():
         values += [value for _, value in rows] + [zero] * (size - len(rows))
-        numbers += [number for number, _ in rows] + [rows[0][0]] * (size - len(rows))
+        row_ids += [row_id for row_id, _ in rows] + [rows[0][0]] * (size - len(rows))
     value = mpc.wrap(np.concatenate(values), COMPARED_BOUND)
-    number = mpc.constant(numbers)
+    row_id = mpc.constant(row_ids)
     while size > 1:
         first, second = value[0::2], value[1::2]
-        gap = (second - first).claim(COMPARED_BOUND)
-        is_second = yield from mpc.is_negative(gap)
-        step = concatenate([gap, number[1::2] - number[0::2]])
-        selected = yield from mpc.multiply(is_second.tile(2), step)
+        difference = (second - first).claim(COMPARED_BOUND)
+        is_second = yield from mpc.is_negative(difference)
+        differences = concatenate([difference, row_id[1::2] - row_id[0::2]])
+        selected = yield from mpc.multiply(is_second.tile(2), differences)
         half = len(first)
         value = (first + selected[:half]).claim(COMPARED_BOUND)
-        number = (number[0::2] + selected[half:]).claim(number.bound)
+        row_id = (row_id[0::2] + selected[half:]).claim(row_id.bound)
         size //= 2
-    opened = yield from mpc.open(number)
-    return settled + list(zip(groups, opened, strict=True))
+    opened = yield from mpc.open(row_id)
+    return uncontested + list(zip(groups, opened, strict=True))
 
 
 def reveal_excess(
@@ -282,8 +292,8 @@ def reveal_excess(
         return []
     dropped = POWER_BITS + FACTOR_BITS - UNMET_BITS
     amounts = PRIME_FIELD.subtract(PRIME_FIELD.zeros(len(chosen)), values[chosen])
-    wide = mpc.wrap(amounts, COMPARED_BOUND // 2) + (2**dropped - 1)
-    quantised = yield from mpc.truncate(wide.claim(COMPARED_BOUND), dropped)
+    untruncated = mpc.wrap(amounts, COMPARED_BOUND // 2) + (2**dropped - 1)
+    quantised = yield from mpc.truncate(untruncated.claim(COMPARED_BOUND), dropped)
     opened = yield from mpc.open(quantised)
     return [
         [*rows[index], amount / 2.0**UNMET_BITS]
@@ -314,7 +324,7 @@ def limit_checks(
     checks = slacks.other_checks(result, list(range(params.interval_count)), scope)
     violated = yield from reveal_negative(mpc, checks.values, DROPPED_BITS)
     violations = yield from _refine_screened(mpc, slacks, result, checks.violations(violated))
-    return [(number, interval) for _, interval, number, _ in violations]
+    return [(row_id, interval) for _, interval, row_id, _ in violations]
 
 
 def exceeded_among(

@@ -3,7 +3,16 @@
 Vectors over all sites are ordered (active then reactive, site, interval). Inner products are taken
 in the metric of the penalties and have the unit of a cost. No product pairs numbers of two sites,
 so a state out of range adds only a number that its own site could have computed.
-:mod:`veilgrid.sealed.anderson` defines the terms *point*, *image* and *step*.
+In array shapes, the axis *part* is active, then reactive power.
+
+A site's *state* is its ADMM iterate: its demand plus its price divided by its penalty. An iteration
+maps its *start state* to an *updated state* by one ADMM update without acceleration; their
+difference is the *residual*. A *mixing* is a step of Anderson acceleration, which combines past
+updated states. The *network step* is the ADMM update that projects the sites' states onto the
+network's limits and yields the prices. A *site gap* is a site's part of the optimality gap: what
+its best response to the prices would save it. A *task* is one of the consecutive MPC computations
+that make up a day. A *price unit* is the highest tariff, rounded up to a power of two. A value at
+*scale* ``2**k`` is a fixed-point integer with ``k`` fractional bits.
 """
 
 from collections.abc import Mapping, Sequence
@@ -60,7 +69,13 @@ def site_prices(step: StepResult, buses: Sequence[int]) -> Shares:
 
 @dataclass(frozen=True)
 class Submissions:
-    """The messages of the sites that take part, by task kind and iteration."""
+    """The messages of the sites that take part, by task kind and iteration.
+
+    Attributes
+    ----------
+    rebased
+        The iterations in which sites shared their start states as well.
+    """
 
     buses: tuple[int, ...]
     interval_count: int
@@ -90,13 +105,13 @@ class PastStates:
         return self.state(iteration - 1)
 
     def image(self, iteration: int) -> Shares:
-        """Return the states after the plain update of an iteration, before any mixing."""
+        """Return the states after the ADMM update of an iteration, before any mixing."""
         if iteration not in self.sent.answers:
             return self.state(iteration)
         return self._profiles(self.sent.answers[iteration], 2 * self.sent.interval_count + 1)
 
     def step(self, iteration: int) -> Shares:
-        """Return the plain update of an iteration."""
+        """Return the residual of an iteration: its updated states minus its start states."""
         return self.image(iteration) - self.point(iteration)
 
     def demand(self, iteration: int) -> Shares:
@@ -126,25 +141,27 @@ class PastStates:
 def step_square(
     mpc: Engine, register: Register, sent: Submissions, iteration: int
 ) -> Steps[dict[str, Any]]:
-    """Reveal the squared length of an iteration's step, summed over all sites."""
-    step = PastStates(mpc, sent).step(iteration)
-    square = yield from _products(mpc, fixed_point_penalties(register, sent.buses), [step])
+    """Reveal the squared norm of an iteration's residual, summed over all sites."""
+    residual = PastStates(mpc, sent).step(iteration)
+    square = yield from _products(mpc, fixed_point_penalties(register, sent.buses), [residual])
     return {"square": (yield from mpc.open(square))[0] / 2.0**PRODUCT_BITS}
 
 
 def mixing_products(
     mpc: Engine, register: Register, sent: Submissions, window: Sequence[int], new_count: int
 ) -> Steps[dict[str, Any]]:
-    """Reveal the rows that :meth:`veilgrid.sealed.anderson.MixingRule.learn` takes.
+    """Reveal the inner products that Anderson acceleration needs, one row per iteration.
 
-    These belong to the last ``new_count`` iterations of the window.
+    The rows belong to the last ``new_count`` iterations of the window. The key ``products`` holds
+    those of the residuals, and ``hop_products`` those of the differences of consecutive updated
+    states.
     """
     past, penalties = PastStates(mpc, sent), fixed_point_penalties(register, sent.buses)
-    images = [past.image(k) for k in window]
-    steps = [image - past.point(k) for k, image in zip(window, images, strict=True)]
-    hops = [later - earlier for earlier, later in pairwise(images)]
+    updated_states = [past.image(k) for k in window]
+    residuals = [updated - past.point(k) for k, updated in zip(window, updated_states, strict=True)]
+    differences = [later - earlier for earlier, later in pairwise(updated_states)]
     ends = range(len(window) - new_count + 1, len(window) + 1)
-    operands = [*(steps[:end] for end in ends), *(hops[: end - 1] for end in ends)]
+    operands = [*(residuals[:end] for end in ends), *(differences[: end - 1] for end in ends)]
     shared = yield from together(*(_products(mpc, penalties, row) for row in operands if row))
     values = iter((yield from mpc.open(concatenate(shared))))
     rows = [[next(values) / 2.0**PRODUCT_BITS for _ in row] for row in operands]

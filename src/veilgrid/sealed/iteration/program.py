@@ -3,6 +3,23 @@
 Every task is a separate computation. Between tasks the parties keep only the sites' messages and
 the prices, which are masked by secret one-time pads. [sealed 4.3] lists what each task reveals, and
 to whom.
+
+A site's *bid* is its secret-shared optimisation problem, to which it commits at gate closure. A
+site's *state* is its ADMM iterate: its demand plus its price divided by its penalty. The *network
+step* is the ADMM update that projects the sites' states onto the network's limits and yields the
+prices. A *row* is one linear network constraint: a voltage limit, or one side of the polygon that
+approximates a branch rating. The *working set* holds the rows that have been found violated so far.
+The *exchange* is the power that is imported or exported at the substation. A site's *fallback* is
+its uncoordinated schedule, which it follows if it is excluded. A *site gap* is a site's part of the
+optimality gap: what its best response to the prices would save it. In a *spot check*, every site
+proves that its inputs to some past iterations follow from its bid. A *price unit* is the highest
+tariff, rounded up to a power of two. A value at *scale* ``2**k`` is a fixed-point integer with
+``k`` fractional bits. In array shapes, the axis *word* holds the two 64-bit words of a field
+element.
+
+The keys of the results are part of the protocol. ``missing`` lists the sites without a valid input,
+``binding`` is the active set, ``kept`` the masked prices, and ``fits`` says whether the solutions
+meet all limits and the allowed gap.
 """
 
 from collections.abc import Callable, Collection, Mapping, Sequence
@@ -58,23 +75,29 @@ WIDE_BITS: Final = 2 * POWER_BITS + FACTOR_BITS
 """Fractional bits of products of prices and powers before they are opened."""
 
 NARROW_PRICE: Final = 2**64
-"""Claimed bound of prices at scale ``2**62``; larger prices are computed correctly too.
+"""Assumed bound of prices at scale ``2**62``; larger prices are computed correctly too.
 
 It is low enough for sums over thousands of sites on their fallback to pass the overflow check.
 """
 
 AMOUNT_MAX: Final = 2**60
+"""Assumed bound of the elements of a site's solution or site gap, before any range check."""
+
 CLAIM_MAX: Final = 2**56
-"""Bound of claimed amounts in steps of ``2**-40``: 65,536 price units, more than the largest load
-pays in 288 intervals at three times the highest tariff."""
+"""Bound of reported amounts in units of ``2**-40``, equal to 65,536 price units.
+
+That is more than the largest load pays in 288 intervals at three times the highest tariff.
+"""
 
 PRODUCT_MAX: Final = 2**100
+"""Assumed bound of sums over all sites."""
+
 
 TURNOVERS_MAX: Final = 256.0
-"""Cap on the cost to which gaps are relative, as a multiple of the minimum turnover.
+"""Cap on the cost to which gaps are relative, as a multiple of ``turnover_min``.
 
-The minimum turnover is at most a hundredth of the cost of all loads at the tariff. Costs are
-secret, so an expensive must-run device must not widen the gap that all others are allowed.
+That minimum is at most a hundredth of the cost of all loads at the tariff. Costs are secret, so an
+expensive must-run device must not widen the gap that all others are allowed.
 """
 
 SUSPICIOUS_GAP: Final = -0.05
@@ -107,8 +130,8 @@ class Tolerances(msgspec.Struct, frozen=True):
 
     def allowed(self, cost: float) -> float:
         """Return the largest acceptable gap of a plan with this cost, in price units."""
-        size = min(max(abs(cost), self.turnover_min), TURNOVERS_MAX * self.turnover_min)
-        return self.gap_max * size
+        reference_cost = min(max(abs(cost), self.turnover_min), TURNOVERS_MAX * self.turnover_min)
+        return self.gap_max * reference_cost
 
     def is_suspicious(self, cost: float, gap: float) -> bool:
         """Return whether the dual bound is so far above the cost that the day may be infeasible."""
@@ -125,9 +148,9 @@ class Binding(msgspec.Struct, frozen=True):
     def of(cls, active: ActiveSet) -> "Binding":
         """Convert an active set to its serialisable form."""
         rows = [
-            (interval, number, status)
+            (interval, row_id, status)
             for interval, rows in enumerate(active.rows)
-            for number, status in sorted(rows.items())
+            for row_id, status in sorted(rows.items())
         ]
         return cls(list(active.price), rows)
 
@@ -139,8 +162,8 @@ class Binding(msgspec.Struct, frozen=True):
     def active(self) -> ActiveSet:
         """Return the active set."""
         active = ActiveSet(list(self.price), [{} for _ in self.price])
-        for interval, number, status in self.rows:
-            active.rows[interval][number] = status
+        for interval, row_id, status in self.rows:
+            active.rows[interval][row_id] = status
         return active
 
 
@@ -167,8 +190,8 @@ def bids_program(mpc: Engine, mailbox: Mailbox, shapes: Sequence[Shape]) -> Step
     """Agree on which sites committed to a bid within range; nothing else is revealed."""
     inputs = yield from accept_inputs(mpc, mailbox, POWER_MAX)
     inputs.vectors.pop(AGENT, None)  # The agent's vector is never used; only its seeds are needed.
-    runs = {bus: shape.bid_runs for bus, shape in enumerate(shapes)}
-    inputs = yield from check_ranges(mpc, inputs, runs)
+    segments = {bus: shape.bid_runs for bus, shape in enumerate(shapes)}
+    inputs = yield from check_ranges(mpc, inputs, segments)
     yield from mpc.agree()
     return {"bids": len(inputs.vectors), **(inputs.failure_result if inputs.flags else {})}
 
@@ -177,6 +200,7 @@ def bids_program(mpc: Engine, mailbox: Mailbox, shapes: Sequence[Shape]) -> Step
 
 
 OUTSIDE_BID: Final = "its first state is not one that its bid can draw"
+"""The reason for excluding a site whose initial state violates the bounds of its bid."""
 
 
 def state_program(
@@ -202,12 +226,12 @@ def state_program(
         return inputs.failure_result
     interval_count = params.interval_count
     states = leading_elements(inputs.vectors, 2 * interval_count)
-    first_states = FirstStates(mpc, params, shapes, pads.bids, states if shapes else {})
+    initial_states = FirstStates(mpc, params, shapes, pads.bids, states if shapes else {})
     state_p, state_q = _arrange_by_bus(
-        mpc, params, {**states, **first_states.states, **fixed_sites}
+        mpc, params, {**states, **initial_states.states, **fixed_sites}
     )
     previous = None if before is None else before.step(mpc)
-    step, out_of_bounds, *measured = yield from together(
+    step, out_of_bounds, *side_results = yield from together(
         network_step(
             mpc,
             params,
@@ -218,16 +242,16 @@ def state_program(
             fresh=fresh,
             former=previous,
         ),
-        first_states.find_out_of_bounds(),
-        *(measure(mpc) for measure in measurements),
+        initial_states.find_out_of_bounds(),
+        *(compute(mpc) for compute in measurements),
     )
     if out_of_bounds:
         return {"missing": [[bus, OUTSIDE_BID] for bus in out_of_bounds]}
     if step.passes > PASSES_MAX or not step.is_possible:
         # Either the step is hard, or a state is so large that the comparisons were invalid.
-        outside = yield from find_oversized_states(mpc, params, states)
-        if outside:
-            return _out_of_range_result(outside)
+        oversized = yield from find_oversized_states(mpc, params, states)
+        if oversized:
+            return _out_of_range_result(oversized)
     buses = sorted(inputs.vectors)
     duals = mask_for_later(mpc, np.concatenate(step.duals), pads.purpose)
     final, prices = Binding.of(step.active), _bus_prices(step, buses)
@@ -242,7 +266,7 @@ def state_program(
         "passes": step.passes,
         "kept": bytes(octets_of(PRIME_FIELD.flat(opened))),
         PRIVATE_OUTPUTS: outputs,
-        **_merge(measured),
+        **_merge(side_results),
     }
 
 
@@ -303,7 +327,7 @@ def _by_bus(buses: Sequence[int], values: Words) -> dict[int, Words]:
     return dict(zip(buses, values, strict=True))
 
 
-# -- answer: cost, gap and feasibility of the sites' solutions -------------------------------------
+# -- solution: cost, gap and feasibility of the sites' solutions -----------------------------------
 
 
 def answer_program(
@@ -319,10 +343,10 @@ def answer_program(
 ) -> Steps[dict[str, Any]]:
     """Reveal the cost of the sites' solutions and the network's part of their gap.
 
-    Each vector holds the demands, the device cost and the ADMM update. If the gap is small enough,
-    the violated network rows are revealed too. With ``defers_limit_check``, that happens only once
-    the squared residual is as small, and other rows are compared only if none in the working set is
-    violated.
+    Each vector holds the demands, the device cost and the state after the ADMM update. If the gap
+    is small enough, the violated network rows are revealed too. With ``defers_limit_check``, that
+    happens only once the squared residual is as small, and other rows are compared only if none in
+    the working set is violated.
     """
     inputs = yield from accept_inputs(mpc, mailbox, AMOUNT_MAX)
     if inputs.flags:
@@ -337,18 +361,20 @@ def answer_program(
         [0] * interval_count
     )
     exchange = _exchange_cost(params, total, priced.binding.price)
-    (cost, gap), *measured = yield from together(
+    (cost, gap), *side_results = yield from together(
         _cost_and_gap(mpc, step, demands, device_cost, exchange),
-        *(measure(mpc) for measure in measurements),
+        *(compute(mpc) for compute in measurements),
     )
-    result: dict[str, Any] = {"cost": cost, "gap": gap, "fits": False, **_merge(measured)}
-    allowed = tolerances.allowed(cost)
-    is_early = defers_limit_check and "products" in result and result["products"][-1][-1] > allowed
-    if gap <= allowed and (not is_early or tolerances.is_suspicious(cost, gap)):
+    result: dict[str, Any] = {"cost": cost, "gap": gap, "fits": False, **_merge(side_results)}
+    allowed_gap = tolerances.allowed(cost)
+    is_early = (
+        defers_limit_check and "products" in result and result["products"][-1][-1] > allowed_gap
+    )
+    if gap <= allowed_gap and (not is_early or tolerances.is_suspicious(cost, gap)):
         plan = (mpc, params, *_arrange_by_bus(mpc, params, demands), tolerances.excess_max)
         # Ratings take two thirds of all comparisons, so while none binds they are checked last.
-        is_rated = any(row >= 2 * params.bus_count for _, row, _ in priced.binding.rows)
-        # Nearly feasible answers usually violate only rows of the working set, if any.
+        has_rating_rows = any(row >= 2 * params.bus_count for _, row, _ in priced.binding.rows)
+        # Nearly feasible solutions usually violate only rows of the working set, if any.
         working_set = [
             (row, interval) for interval, row, _ in priced.binding.rows if defers_limit_check
         ]
@@ -356,14 +382,14 @@ def answer_program(
             _direction_correction(mpc, params, total, exchange),
             exceeded_among(*plan, working_set)
             if working_set
-            else limit_checks(*plan, CheckScope(ratings=is_rated)),
+            else limit_checks(*plan, CheckScope(ratings=has_rating_rows)),
         )
         if working_set and not exceeded:
-            exceeded = yield from limit_checks(*plan, CheckScope(ratings=is_rated))
-        if not is_rated and not exceeded and gap + correction <= allowed:
+            exceeded = yield from limit_checks(*plan, CheckScope(ratings=has_rating_rows))
+        if not has_rating_rows and not exceeded and gap + correction <= allowed_gap:
             exceeded = yield from limit_checks(*plan, CheckScope(voltages=False))
         result |= {"cost": cost + correction, "gap": gap + correction}
-        result["fits"] = not exceeded and result["gap"] <= allowed
+        result["fits"] = not exceeded and result["gap"] <= allowed_gap
         result["exceeded"] = [list(location) for location in exceeded]
     return result
 
@@ -391,9 +417,9 @@ def _cost_and_gap(
     demand = concatenate([vector[:width] for vector in demands.values()]).claim(POWER_MAX)
     payments = yield from mpc.inner(price, demand)
     # Reports can be any field element, so no bound is tracked and any result is accepted.
-    bought, rent = mpc.wrap(exchange, 1), step.rent().claim(1)
-    cost = bought * 2**POWER_BITS + device_cost.claim(1) * 2 ** (WIDE_BITS - AMOUNT_BITS)
-    gap = (bought + rent) * 2**POWER_BITS - payments.claim(1)
+    exchange_cost, rent = mpc.wrap(exchange, 1), step.rent().claim(1)
+    cost = exchange_cost * 2**POWER_BITS + device_cost.claim(1) * 2 ** (WIDE_BITS - AMOUNT_BITS)
+    gap = (exchange_cost + rent) * 2**POWER_BITS - payments.claim(1)
     opened = yield from mpc.open_elements(concatenate([cost, gap]).data)
     return opened[0] / 2.0**WIDE_BITS, opened[1] / 2.0**WIDE_BITS
 
@@ -430,7 +456,7 @@ def site_gap_program(mpc: Engine, mailbox: Mailbox) -> Steps[dict[str, Any]]:
     return {"site_gap": opened[0] / 2.0**AMOUNT_BITS}
 
 
-# -- ray: prices for the proof in proofs/infeasibility.py ------------------------------------------
+# -- Farkas ray: prices for the proof in proofs/infeasibility.py -----------------------------------
 
 
 def ray_program(

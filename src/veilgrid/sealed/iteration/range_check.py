@@ -5,6 +5,11 @@ make a network step accept prices below or above all tariffs, and the values ope
 would reveal the other sites' demands. So a step never ends with prices that are too large to
 compare. Every state is then compared with its bound, and a site that exceeds it is identified
 before anything else is opened. Both checks are correct for arbitrary field elements.
+
+A site's *state* is its ADMM iterate: its demand plus its price divided by its penalty. The *network
+step* is the ADMM update that projects the sites' states onto the network's limits and yields the
+prices. A *price unit* is the highest tariff, rounded up to a power of two. A value at *scale*
+``2**k`` is a fixed-point integer with ``k`` fractional bits.
 """
 
 from collections.abc import Mapping
@@ -54,7 +59,7 @@ def check_dual_range(mpc: Mpc, duals: Duals, values: Words) -> Steps[SignBits]:
 def find_oversized_states(
     mpc: Engine, params: Register, states: Mapping[int, Shares]
 ) -> Steps[list[int]]:
-    """Reveal the buses of the sites whose states exceed :attr:`Register.state_max`.
+    """Reveal the buses of the sites whose states exceed their public bound.
 
     Parameters
     ----------
@@ -73,5 +78,5 @@ def find_oversized_states(
     values = np.concatenate([states[bus].data for bus in buses])
     slacks = np.concatenate([PRIME_FIELD.subtract(bounds, values), PRIME_FIELD.add(bounds, values)])
     is_within = yield from not_negative(mpc, mpc.wrap(slacks, 1), 2 * STATE_MAX)
-    fits = np.asarray(np.array(is_within).reshape(2, len(buses), -1).all(axis=(0, 2)))
-    return [bus for bus, is_valid in zip(buses, fits, strict=True) if not is_valid]
+    site_verdicts = np.asarray(np.array(is_within).reshape(2, len(buses), -1).all(axis=(0, 2)))
+    return [bus for bus, is_valid in zip(buses, site_verdicts, strict=True) if not is_valid]

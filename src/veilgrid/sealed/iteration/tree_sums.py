@@ -1,4 +1,8 @@
-"""Local sums of shares (bus, interval, word) along a radial feeder [sealed 3.1, 6.1]."""
+"""Local sums of shares (bus, interval, word) along a radial feeder [sealed 3.1, 6.1].
+
+In array shapes, the axis *word* holds the two 64-bit words of a field element. All functions are
+linear, so they need no communication.
+"""
 
 import numpy as np
 
@@ -25,13 +29,13 @@ def path_sums(tree: Tree, values: Words) -> Words:
 
 def scale_by_bus(bus_factors: Floats, values: Words) -> Words:
     """Multiply each bus's row by a public factor, which adds 30 fractional bits."""
-    words = np.repeat(encode_words(factors(bus_factors)), values.shape[1], axis=0)
+    encoded = np.repeat(encode_words(factors(bus_factors)), values.shape[1], axis=0)
     flat = np.ascontiguousarray(values).reshape(-1, 2)
-    return PRIME_FIELD.multiply(flat, words).reshape(values.shape)
+    return PRIME_FIELD.multiply(flat, encoded).reshape(values.shape)
 
 
 def lossless_drops(tree: Tree, active: Words, reactive: Words) -> Words:
-    """Return the drop of squared voltage, ``path 2 (r P + x Q)``, with 30 more fractional bits."""
+    """Return the path sums of ``2 (r P + x Q)``, the squared-voltage drops, with 30 more bits."""
     parts = (
         scale_by_bus(2.0 * tree.resistance_pu, active),
         scale_by_bus(2.0 * tree.reactance_pu, reactive),

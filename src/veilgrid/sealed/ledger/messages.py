@@ -1,7 +1,15 @@
 """Messages for recording a sealed day on the ledger, and the rules that accept them [sealed 6.5].
 
-A result is accepted when ``degree + 1`` parties report it, because one of them is honest. A pledge,
-which is a site's commitment to its payment, is accepted if the site's process signed it.
+A result is accepted when ``degree + 1`` parties report it, because one of them is honest. A site's
+hash commitment to its payment is accepted if the site's process signed it.
+
+In the `sealed` scheme, sites secret-share their data among computing parties, which plan a day by
+ADMM under MPC. A site's *bid* is its secret-shared optimisation problem, to which it commits at
+gate closure. A site's *fallback* is its uncoordinated schedule, which it follows if it is excluded.
+The *certificate* is the final check that the plan is feasible and optimal. The *settlement agent*
+collects and pays out the sites' payments. The *operator* proposes the ledger's entries, and the
+*validators* are its pBFT replicas. A *price unit* is the highest tariff, rounded up to a power of
+two.
 """
 
 from collections.abc import Iterable, Sequence
@@ -61,13 +69,13 @@ class Word(msgspec.Struct, frozen=True, tag=True):
         public = ended.public
         bids = {names[bus]: digest for bus, digest in party.bid_digests().items()}
         excluded = sorted(names[int(bus)] for bus in public["excluded"])
-        opened = {**public["certificate"], "excluded": public["excluded"]}
+        public_outputs = {**public["certificate"], "excluded": public["excluded"]}
         return cls(
             day,
             dict(sorted(bids.items())),
             [name for name in excluded if name in bids],
-            digest_of_opened(opened),
-            *verdict_of(opened),
+            digest_of_opened(public_outputs),
+            *verdict_of(public_outputs),
         )
 
     @classmethod
@@ -86,21 +94,21 @@ class Pledge(msgspec.Struct, frozen=True, tag=True):
 
 
 class Pledges(msgspec.Struct, frozen=True, tag=True):
-    """The set of pledges with which the operator proposes to close a day."""
+    """Commitments of one site process, or those with which the operator proposes to close a day."""
 
     day: str
     pledges: list[Pledge]
 
 
 class Openings(msgspec.Struct, frozen=True, tag=True):
-    """The salts of a process's pledges, sent to the settlement agent, which knows the amounts."""
+    """The salts of a process's commitments, for the settlement agent, which knows the amounts."""
 
     day: str
     salts: dict[str, bytes]
 
 
 class FetchWord(msgspec.Struct, frozen=True, tag=True):
-    """A request to resend a party's report, a process's pledges, or the operator's collection."""
+    """A request to resend a party's report, or the commitments that the receiver holds."""
 
     day: str
 
@@ -139,7 +147,7 @@ def _payload(pledge: Pledge) -> bytes:
 
 
 def sign_pledge(day: str, site: str, amount: int, salt: bytes, signer: Signs) -> Pledge:
-    """Return a site's pledge to pay an amount in micro-units."""
+    """Return a site's signed commitment to an amount in micro-units."""
     unsigned = Pledge(day, site, commitment_of(site, amount, salt), b"")
     return msgspec.structs.replace(
         unsigned, signature=signer.sign(PLEDGE_DOMAIN, _payload(unsigned))
@@ -147,7 +155,7 @@ def sign_pledge(day: str, site: str, amount: int, salt: bytes, signer: Signs) ->
 
 
 def is_genuine(pledge: Pledge, agreement: LedgerAgreement) -> bool:
-    """Return whether a site of the day signed this pledge."""
+    """Return whether a site of the day signed this commitment."""
     if pledge.day != agreement.day or pledge.site not in agreement.groups:
         return False
     if len(pledge.commitment) != COMMITMENT_LENGTH:
@@ -158,8 +166,8 @@ def is_genuine(pledge: Pledge, agreement: LedgerAgreement) -> bool:
 
 def digest_of_pledges(pledges: Iterable[Pledge]) -> bytes:
     """Return one digest of all commitments, by site."""
-    ordered = sorted(pledges, key=lambda pledge: pledge.site)
-    return digest_of_commitments(pledge.commitment for pledge in ordered)
+    ordered = sorted(pledges, key=lambda signed: signed.site)
+    return digest_of_commitments(signed.commitment for signed in ordered)
 
 
 class Words:
@@ -210,5 +218,5 @@ def outcome_proposal(day: str, report: Word) -> ProposeIteration:
 
 
 def payments_proposal(day: str, pledges: Iterable[Pledge]) -> ProposeIteration:
-    """Return the last step, which holds the digest of all pledges."""
+    """Return the last step, which holds the digest of all commitments."""
     return ProposeIteration(day, 2, digest_of_pledges(pledges), 0, 0, is_last=True)

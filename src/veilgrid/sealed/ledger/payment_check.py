@@ -1,7 +1,12 @@
-"""The operator as settlement agent, which checks the payments against the sites' pledges.
+"""The operator as settlement agent, which checks the payments against the sites' commitments.
 
 Validators record commitments to payments that they cannot open [sealed 6.5]. The settlement agent
 receives the payments from the parties and the salts from the sites, so it can open each commitment.
+
+The *operator* proposes the ledger's entries, and the *settlement agent* collects and pays out the
+sites' payments; here one process plays both roles. A state machine performs no I/O: ``handle``
+takes an event and returns effects, which send a message, write to the journal, set a timer or
+output the outcome.
 """
 
 from collections.abc import Sequence
@@ -20,6 +25,7 @@ from veilgrid.sealed.site.settlement_agent import SettlementAgent, balanced
 AS_PAID: Final = "as paid"
 OTHERWISE: Final = "another amount"
 NOT_SHOWN: Final = "not shown"
+"""The status of a commitment: it matches the payment, it does not, or it cannot be opened."""
 
 
 class PayingOperator:
@@ -43,8 +49,10 @@ class PayingOperator:
         records: Sequence[Any] = (),
     ) -> None:
         self.agent, self.recorder, self._agreement = agent, recorder, agreement
-        openings = [record for record in records if isinstance(record, Openings)]
-        self._salts = {site: salt for opening in openings for site, salt in opening.salts.items()}
+        salt_records = [record for record in records if isinstance(record, Openings)]
+        self._salts = {
+            site: salt for salt_record in salt_records for site, salt in salt_record.salts.items()
+        }
 
     def handle(self, event: Event) -> list[Effect]:
         """Advance by one event."""
@@ -55,8 +63,8 @@ class PayingOperator:
                 return self.agent.handle(event)
             case TimerFired(name) if name in (KEYS_TIMER, ABORT_TIMER):
                 return self.agent.handle(event)
-            case Received(sender, Openings() as openings):
-                return self._store_salts(sender, openings)
+            case Received(sender, Openings() as message):
+                return self._store_salts(sender, message)
         return self._defer_abort_to_agent(self.recorder.handle(event))
 
     def _defer_abort_to_agent(self, effects: list[Effect]) -> list[Effect]:
@@ -86,9 +94,9 @@ class PayingOperator:
         return [Persist(Openings(agreement.day, salts))]
 
     def accounts(self, substation: int) -> list[dict[str, Any]]:
-        """Return each site's payment and its pledge status: :data:`AS_PAID` or a discrepancy.
+        """Return each site's payment, and the status of its commitment under the key ``pledge``.
 
-        The ``substation`` receives the sum of all other payments, for which there is no pledge.
+        The ``substation`` receives the sum of all other payments, to which nobody commits.
         """
         payments = self.agent.collected.payments if self.agent.collected else {}
         names = self._agreement.buses
@@ -102,9 +110,9 @@ class PayingOperator:
         ]
 
     def pledge_status(self, site: str, payment: float) -> str:
-        """Return whether and how a site's pledge matches its payment."""
-        pledge, salt = self.recorder.pledges.get(site), self._salts.get(site)
-        if pledge is None or salt is None:
+        """Return whether and how a site's commitment matches its payment."""
+        signed, salt = self.recorder.pledges.get(site), self._salts.get(site)
+        if signed is None or salt is None:
             return NOT_SHOWN
-        is_same = pledge.commitment == commitment_of(site, round(payment * 1e6), salt)
+        is_same = signed.commitment == commitment_of(site, round(payment * 1e6), salt)
         return AS_PAID if is_same else OTHERWISE

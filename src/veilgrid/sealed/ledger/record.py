@@ -4,6 +4,16 @@ The record holds the agreed digests of the committed bids and the list of exclud
 holds the digest of all public outputs, including the certificate, which the validators accept or
 reject, and one digest of the salted commitments to the payments. Each site can open its own
 commitment without revealing the others.
+
+In the `sealed` scheme, sites secret-share their data among computing parties, which plan a day by
+ADMM under MPC. A site's *bid* is its secret-shared optimisation problem, to which it commits at
+gate closure. A site's *fallback* is its uncoordinated schedule, which it follows if it is excluded.
+The *certificate* is the final check that the plan is feasible and optimal. A *price unit* is the
+highest tariff, rounded up to a power of two.
+
+Among the public outputs, ``is_close`` says whether the plan is within the allowed gap, and
+``electrical`` is the result of the AC power flow. That lists undervoltages (``low``), overvoltages
+(``high``) and overloads (``over``), and counts the voltages that did not converge (``moving``).
 """
 
 import hashlib
@@ -46,8 +56,8 @@ def verdict_of(opened: Mapping[str, Any]) -> tuple[float, bool]:
 
 def is_sound(electrical: Mapping[str, Any]) -> bool:
     """Return whether the AC power flow on shares passed; no verdict is a failure [sealed 6.1]."""
-    faults = ("low", "high", "over", "moving")
-    return bool(electrical) and not any(electrical.get(name) for name in faults)
+    violation_keys = ("low", "high", "over", "moving")
+    return bool(electrical) and not any(electrical.get(name) for name in violation_keys)
 
 
 class SealedChain(InMemoryLedger):
@@ -71,12 +81,12 @@ class SealedChain(InMemoryLedger):
 
     def settle(self, payments: Mapping[str, int]) -> None:
         """Record one digest of all commitments to the payments, given in micro-units by site."""
-        leaves = [
+        commitments = [
             commitment_of(site, payments[site], self.salts[site])
             for site in sorted(self.salts)
             if site in payments
         ]
-        self.close_step(digest_of_commitments(leaves), 0.0, 0.0, is_last=True)
+        self.close_step(digest_of_commitments(commitments), 0.0, 0.0, is_last=True)
 
 
 def record_day(
@@ -104,9 +114,9 @@ def record_day(
     randomness
         Source of the ledger's keys.
     """
-    chain = SealedChain(day, bids, salts, randomness)
+    ledger = SealedChain(day, bids, salts, randomness)
     for site in excluded:
-        chain.exclude(site)
+        ledger.exclude(site)
     gap, is_accepted = verdict_of(opened)
-    chain.close_step(digest_of_opened(opened), 0.0, gap, is_last=False, is_accepted=is_accepted)
-    return chain
+    ledger.close_step(digest_of_opened(opened), 0.0, gap, is_last=False, is_accepted=is_accepted)
+    return ledger

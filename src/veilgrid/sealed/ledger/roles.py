@@ -1,9 +1,17 @@
 """The roles that record a deployment's sealed day on the ledger [sealed 6.5].
 
 When a day has ended, each party reports digests of the public outputs to the operator and the
-validators. Each site writes the digest of its committed bid under its own key and pledges its
-payment. The operator proposes the record. The validators accept what matches the parties' report,
-and mark sites whose entries do not match as missing.
+validators. Each site writes the digest of its committed bid under its own key and signs a hash
+commitment to its payment. The operator proposes the record. The validators accept what matches the
+parties' report, and mark sites whose entries do not match as missing.
+
+In the `sealed` scheme, sites secret-share their data among computing parties, which plan a day by
+ADMM under MPC. A site's *bid* is its secret-shared optimisation problem, to which it commits at
+gate closure. The *operator* is the ledger client that proposes entries, and the *validators* are
+the pBFT replicas. The record has two steps: step 1 holds the digest of the public outputs, and step
+2 that of the commitments. Up to ``degree`` parties may be corrupt. A state machine performs no I/O:
+``handle`` takes an event and returns effects, which send a message, write to the journal, set a
+timer or output the outcome.
 """
 
 from abc import ABC, abstractmethod
@@ -86,8 +94,8 @@ class ReportingParty:
         effects: list[Effect] = []
         for effect in self.party.handle(event):
             match effect:
-                case Decide(DayEnded() as ended):
-                    self._report = Word.of(agreement.day, agreement.buses, self.party, ended)
+                case Decide(DayEnded() as outcome):
+                    self._report = Word.of(agreement.day, agreement.buses, self.party, outcome)
                 case Decide(Stopped()):
                     self._report = Word.without_result(agreement.day)
             if isinstance(effect, Decide) and self._report is not None:
@@ -125,7 +133,7 @@ class Recorder(ABC):
 
     @property
     def _status(self) -> str:
-        """The final status of the record; empty until there is one."""
+        """The final status: ``closed``, or ``refused`` if a step was rejected; else empty."""
         if self.view.last is not None:
             return "closed"
         return "refused" if self.view.refusals else ""
@@ -138,7 +146,7 @@ class Recorder(ABC):
 
 
 class RecordingSites(Recorder):
-    """A site process that also writes to the ledger and pledges its payments.
+    """A site process that also writes to the ledger and commits to its payments.
 
     The sites do not depend on the ledger: their schedules and payments are output as soon as they
     are known, and recorded afterwards.
@@ -184,8 +192,8 @@ class RecordingSites(Recorder):
         for effect in self.group.handle(event):
             effects.append(effect)
             match effect:
-                case Decide(SiteOutcome() as ended):
-                    effects += self._on_ended(ended)
+                case Decide(SiteOutcome() as outcome):
+                    effects += self._on_ended(outcome)
         return effects
 
     def _on_ended(self, ended: SiteOutcome) -> list[Effect]:
@@ -203,11 +211,11 @@ class RecordingSites(Recorder):
         return [*effects, *self._pledge((agreement.operator, *agreement.validators))]
 
     def _pledge(self, names: Sequence[str]) -> list[Effect]:
-        """Send the pledges, and send their salts to the operator, which knows the amounts."""
+        """Send the commitments, and their salts to the operator, which knows the amounts."""
         agreement, salts = self._agreement, self.group.salts()
         site_salts = {site: salts[bus] for bus, site in enumerate(agreement.buses) if bus in salts}
-        openings = Openings(agreement.day, site_salts)
-        effects = send_all([name for name in names if name == agreement.operator], openings)
+        salts_message = Openings(agreement.day, site_salts)
+        effects = send_all([name for name in names if name == agreement.operator], salts_message)
         return [*effects, *send_all(names, Pledges(agreement.day, self._pledges))]
 
     def _act(self) -> list[Effect]:
@@ -241,7 +249,7 @@ class RecordingSites(Recorder):
 
 
 class SealedOperator(Recorder):
-    """Opens a day's record, proposes the parties' report and the sites' pledges, and closes it."""
+    """Opens a day's record, proposes the parties' report and the commitments, and closes it."""
 
     def __init__(
         self,
@@ -257,15 +265,15 @@ class SealedOperator(Recorder):
         self._ledger = LedgerClient(me, agreement, [str(me)], signer, ledger_records)
         self.view = self._ledger.view
         batches = [record for record in records if isinstance(record, Pledges)]
-        self.pledges = {pledge.site: pledge for batch in batches for pledge in batch.pledges}
+        self.pledges = {signed.site: signed for batch in batches for signed in batch.pledges}
 
     def _receive(self, event: Event) -> list[Effect]:
         agreement = self._agreement
         match event:
             case TimerFired(name) if name == START:
                 flexible = {agreement.buses[index] for index in agreement.flexible}
-                rigid = tuple(client_of(bus) for bus in agreement.buses if bus not in flexible)
-                opening = OpenDay(agreement.day, agreement.clients, 0, rigid)
+                inflexible = tuple(client_of(bus) for bus in agreement.buses if bus not in flexible)
+                opening = OpenDay(agreement.day, agreement.clients, 0, inflexible)
                 return [*self._ledger.start(), *self._ledger.clients.submit(str(self.me), opening)]
             case TimerFired(name) if name == AGAIN:
                 return [] if self._is_over else [*self._ledger.again(), *self._fetch()]
@@ -283,16 +291,16 @@ class SealedOperator(Recorder):
         return []
 
     def _store_pledges(self, sender: NodeId, batch: Pledges) -> list[Effect]:
-        """Store the first pledge of each site."""
+        """Store the first commitment of each site."""
         agreement = self._agreement
         new = _first_pledges(batch, sender, agreement, self.pledges)
-        self.pledges |= {pledge.site: pledge for pledge in new}
+        self.pledges |= {signed.site: signed for signed in new}
         return [Persist(Pledges(agreement.day, new))] if new else []
 
     def _collected_pledges(self) -> Pledges:
         present = [bus_of(client) for client in self.view.present]
-        pledges = [self.pledges[bus] for bus in present if bus in self.pledges]
-        return Pledges(self._agreement.day, pledges)
+        commitments = [self.pledges[bus] for bus in present if bus in self.pledges]
+        return Pledges(self._agreement.day, commitments)
 
     def _fetch(self) -> list[Effect]:
         """Request the messages that were lost in a restart or never arrived."""
@@ -369,7 +377,7 @@ class SealedValidator(Recorder):
         super().__init__(agreement)
         self._replica, self.words, self.view = replica, words, replica.view
         batches = [record for record in records if isinstance(record, Pledges)]
-        self._received = {pledge.site: pledge for batch in batches for pledge in batch.pledges}
+        self._received = {signed.site: signed for batch in batches for signed in batch.pledges}
         self._offered: list[Pledge] = []
         self._are_pledges_late = False
 
@@ -387,12 +395,12 @@ class SealedValidator(Recorder):
             case Received(sender, Pledges() as batch) if sender == agreement.operator:
                 if batch.day == agreement.day:
                     self._offered = [
-                        pledge for pledge in batch.pledges if is_genuine(pledge, agreement)
+                        signed for signed in batch.pledges if is_genuine(signed, agreement)
                     ]
                 return []
             case Received(sender, Pledges() as batch):
                 new = _first_pledges(batch, sender, agreement, self._received)
-                self._received |= {pledge.site: pledge for pledge in new}
+                self._received |= {signed.site: signed for signed in new}
                 return [Persist(Pledges(agreement.day, new))] if new else []
             case Received(_, FetchWord()):
                 return []
@@ -434,25 +442,25 @@ class SealedValidator(Recorder):
         return effects
 
     def _mark_silent_absent(self) -> list[Effect]:
-        """Mark the sites that have not pledged by the timeout as missing."""
+        """Mark the sites that have sent no commitment by the timeout as missing."""
         if self.view.iteration != 2 or not self._are_pledges_late:
             return []
-        known = {pledge.site for pledge in self._offered} | set(self._received)
+        known = {signed.site for signed in self._offered} | set(self._received)
         return self._mark_absent(
             client for client in self.view.present if bus_of(client) not in known
         )
 
     def _vote_on_proposal(self, report: Word) -> list[Effect]:
-        """Check the operator's proposal against the parties' report and the sites' pledges."""
+        """Check the operator's proposal against the parties' report and the commitments."""
         proposal, day = self.view.proposal, self._agreement.day
         if not isinstance(proposal, ProposeIteration):
             return []
         if self.view.iteration == 1:
             is_accepted = report.is_accepted and proposal == outcome_proposal(day, report)
         else:
-            offered = sorted(client_of(pledge.site) for pledge in self._offered)
-            if offered != sorted(self.view.present):
-                return []  # The pledges have not arrived yet and are requested again.
+            proposed_clients = sorted(client_of(signed.site) for signed in self._offered)
+            if proposed_clients != sorted(self.view.present):
+                return []  # The commitments have not arrived and are requested again.
             is_accepted = proposal == payments_proposal(day, self._offered)
         subject = subject_of(proposal)
         if not self._is_first_time("vote", subject, len(self.view.excluded)):
@@ -466,25 +474,25 @@ class SealedValidator(Recorder):
     def _end(self) -> list[Effect]:
         """Ask for a checkpoint, and end with the export when it is certified."""
         replica = self._replica.replica
-        lineage, records = replica.lineage, replica.service.records
-        count = lineage.stable.summary.record_count if lineage is not None else 0
-        if lineage is None or not _covers_day(records[:count], self._agreement.day):
+        checkpoint_chain, records = replica.lineage, replica.service.records
+        count = checkpoint_chain.stable.summary.record_count if checkpoint_chain is not None else 0
+        if checkpoint_chain is None or not _covers_day(records[:count], self._agreement.day):
             return []
         self._is_over = True
-        export = exported(self._agreement.genesis, lineage, list(records[:count]))
+        export = exported(self._agreement.genesis, checkpoint_chain, list(records[:count]))
         return [Decide(Recorded({"status": self._status}, export))]
 
 
 def _first_pledges(
     batch: Pledges, sender: NodeId, agreement: LedgerAgreement, known: Mapping[str, Pledge]
 ) -> list[Pledge]:
-    """Return the authentic pledges of a process's sites for which none is known yet."""
+    """Return the authentic commitments of a process's sites for which none is known yet."""
     return [
-        pledge
-        for pledge in batch.pledges
-        if agreement.groups.get(pledge.site) == sender
-        and pledge.site not in known
-        and is_genuine(pledge, agreement)
+        signed
+        for signed in batch.pledges
+        if agreement.groups.get(signed.site) == sender
+        and signed.site not in known
+        and is_genuine(signed, agreement)
     ]
 
 

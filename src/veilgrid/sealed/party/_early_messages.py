@@ -1,4 +1,10 @@
-"""A buffer for messages from parties and sites that are one step ahead [sealed 4.1]."""
+"""A buffer for messages from parties and sites that are one step ahead [sealed 4.1].
+
+A *task* is one of the consecutive MPC computations that make up a day. An *attempt* is one run of
+the day's protocol; a timeout or a restart can begin another. Each task of each attempt has its own
+session identifier. The *agreement* lists the day's participants. The *settlement agent* collects
+and pays out the sites' payments.
+"""
 
 from dataclasses import dataclass, field, replace
 from typing import Any, Final
@@ -57,10 +63,10 @@ class EarlyMessages:
 
     def of_attempt(self) -> list[Received]:
         """Return the buffered messages of an attempt that begins, and drop all others."""
-        ahead, self._ahead = self._ahead, []
+        buffered, self._ahead = self._ahead, []
         self._tasks.clear()
         self._counts.clear()
-        return ahead
+        return buffered
 
 
 def _quota_of(event: Received, agreement: Agreement) -> tuple[object, int]:
@@ -77,5 +83,5 @@ def _quota_of(event: Received, agreement: Agreement) -> tuple[object, int]:
 
 def session_of(message: Any) -> bytes:
     """Return the session of a party's message, or empty bytes if it has none."""
-    inner = message.said if isinstance(message, Relay) else message
-    return getattr(inner, "session", b"")
+    unwrapped = message.said if isinstance(message, Relay) else message
+    return getattr(unwrapped, "session", b"")

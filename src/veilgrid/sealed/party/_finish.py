@@ -1,4 +1,10 @@
-"""The outcome of a sealed day at one party, and each recipient's part of it [sealed 4.6]."""
+"""The outcome of a sealed day at one party, and each recipient's part of it [sealed 4.6].
+
+In the `sealed` scheme, sites secret-share their data among computing parties, which plan a day by
+ADMM under MPC. The *settlement agent* collects and pays out the sites' payments. The *agreement*
+lists the day's participants, their keys and ``degree``, the number of parties that may be corrupt.
+With four parties, each attempt runs on three; the fourth is the *standby*.
+"""
 
 from dataclasses import dataclass, field
 

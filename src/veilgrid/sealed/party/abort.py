@@ -2,6 +2,9 @@
 
 A party that aborts because another one did attaches that party's notice. The receiver then checks
 the original reason against its own observations.
+
+The parties are the computing parties of an MPC protocol, and the *agreement* lists them. An
+*attempt* is one run of the day's protocol; a timeout or a restart can begin another.
 """
 
 from collections.abc import Mapping
@@ -32,7 +35,10 @@ def author_of(
 ) -> NodeId | None:
     """Return the party that signed an abort notice, or ``None``."""
     payload = _payload(stopped)
-    return next((p for p in parties if verify(keys[p], _DOMAIN, payload, stopped.signature)), None)
+    return next(
+        (party for party in parties if verify(keys[party], _DOMAIN, payload, stopped.signature)),
+        None,
+    )
 
 
 def root_cause(

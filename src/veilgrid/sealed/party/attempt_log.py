@@ -3,6 +3,10 @@
 The parties are the replicas and the clients of a small pBFT log. Its operations report that an
 attempt was aborted or has finished, and :class:`AttemptRules` folds them into one state that is the
 same at every honest party. No operation carries a share or a result.
+
+An *attempt* is one run of the day's MPC protocol by three of the four parties, its *members*; the
+fourth is the *standby*. A *rotation* tries each standby once. A *group* is a process that runs one
+or more sites. The *agreement* lists the day's participants and their keys.
 """
 
 import hashlib
@@ -39,7 +43,7 @@ class Abort(msgspec.Struct, frozen=True, tag=True):
     Attributes
     ----------
     accused
-        The number of a party that should sit out next. It is a hint and needs no proof.
+        The number of a party that should be the next standby. It is a hint and needs no proof.
     restart
         The signed request of a restarted site process, if that is the reason.
     """
@@ -62,9 +66,9 @@ class LogState(msgspec.Struct, frozen=True):
     Attributes
     ----------
     attempt, spare
-        The present attempt, and the number of the party that sits it out.
+        The present attempt, and the number of its standby.
     failed_spares, failure_count
-        The spares of the failed attempts of this rotation, and the number of all failed attempts.
+        The standbys of the failed attempts of this rotation, and the number of all failed attempts.
     restarts
         The name and nonce of each restart of a site process that began a new attempt.
     finishes
@@ -213,10 +217,10 @@ class AttemptLog:
     def on_message(self, sender: NodeId, message: LogMessage) -> list[Effect]:
         """Handle another party's message."""
         try:
-            inner = msgspec.msgpack.decode(message.payload, type=pbft.MESSAGES)
+            pbft_message = msgspec.msgpack.decode(message.payload, type=pbft.MESSAGES)
         except _UNREADABLE:
             return []
-        return self._route(self._deliver(sender, inner))
+        return self._route(self._deliver(sender, pbft_message))
 
     def _deliver(self, sender: NodeId, message: Any) -> list[Effect]:
         event: Event = Received(sender, message)

@@ -1,4 +1,11 @@
-"""The limit on attempts of a sealed day, and the abort notices between them [sealed 4.6]."""
+"""The limit on attempts of a sealed day, and the abort notices between them [sealed 4.6].
+
+An *attempt* is one run of the day's MPC protocol; a timeout or a restart can begin another. A
+*task* is one of the consecutive MPC computations that make up a day. Task 0 is gate closure, at
+which sites commit to their optimisation problems, called *bids*. A *group* is a process that runs
+one or more sites. The *settlement agent* collects and pays out the sites' payments. The *agreement*
+lists the day's participants, their keys and ``degree``, the number of parties that may be corrupt.
+"""
 
 from collections.abc import Iterable
 from dataclasses import dataclass, field
@@ -39,8 +46,8 @@ class Attempts:
 
     def record(self, attempt: int, *, is_from_bids: bool = False) -> Began:
         """Return the journal record for the beginning of an attempt."""
-        returned, nonces = list(self.returned), list(self.nonces)
-        return Began(attempt, returned, is_from_bids=is_from_bids, nonces=nonces)
+        restarted_groups, nonces = list(self.returned), list(self.nonces)
+        return Began(attempt, restarted_groups, is_from_bids=is_from_bids, nonces=nonces)
 
     def may_follow(self, attempt: int) -> bool:
         """Return whether another attempt may follow this one."""
@@ -62,18 +69,19 @@ class Attempts:
     def unexcused(
         self, culprits: list[str], me: NodeId
     ) -> tuple[list[str], tuple[NodeId, Stopped] | None]:
-        """Return the silent parties that gave no reason, or else a notice that excuses one.
+        """Return the silent parties that gave no reason, or else a notice that explains one.
 
-        A party is not excused by accusing this party.
+        A party's silence is explained if it aborted because of a third party. Accusing this party
+        explains nothing.
         """
-        excuses = {
+        explanations = {
             str(name): (name, notice)
             for name, notice in [*self.ended.items(), *self.stops.items()]
             if {*notice.culprits} - {str(name), str(me)}
         }
-        names = [name for name in culprits if name not in excuses]
-        excused = [excuses[name] for name in culprits if name in excuses]
-        return names, excused[0] if excused and not names else None
+        names = [name for name in culprits if name not in explanations]
+        explained = [explanations[name] for name in culprits if name in explanations]
+        return names, explained[0] if explained and not names else None
 
     def verdict(self, agreement: Agreement, me: NodeId) -> tuple[str, list[str]]:
         """Return the reason for ending the day, and the parties at fault.

@@ -1,4 +1,8 @@
-"""Choose the state machine of a computing party by the size of the committee."""
+"""Choose the state machine of a computing party by the number of parties.
+
+The *agreement* lists the day's participants, their keys and ``degree``, the number of parties that
+may be corrupt.
+"""
 
 from veilgrid.mpc.session import elimination
 from veilgrid.sealed.messages import Agreement
@@ -8,6 +12,6 @@ from veilgrid.sealed.party.task_runner import TaskRunner
 
 
 def party_class(agreement: Agreement) -> type[TaskRunner]:
-    """Return the party with guaranteed output for four parties, else the one with abort."""
-    is_four = elimination.is_used(len(agreement.parties), agreement.degree)
-    return EliminationParty if is_four else SealedParty
+    """Return the class with guaranteed output for four parties, else security with abort."""
+    uses_elimination = elimination.is_used(len(agreement.parties), agreement.degree)
+    return EliminationParty if uses_elimination else SealedParty

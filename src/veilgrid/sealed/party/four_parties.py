@@ -3,6 +3,14 @@
 Sites share their bids once among all four. Each attempt runs on three of them with fresh keys, and
 a pBFT log (:mod:`veilgrid.sealed.party.attempt_log`) decides when the next one begins and which
 result counts. Sites learn the result of the last task only after that decision.
+
+This is player elimination. An *attempt* is one run of the day's protocol by three *members*; the
+fourth party is the *standby*. A *task* is one of the consecutive MPC computations that make up a
+day. A site's *bid* is its secret-shared optimisation problem, to which it commits at gate closure.
+A *group* is a process that runs one or more sites. The *settlement agent* collects and pays out the
+sites' payments. The *agreement* lists the day's participants, their keys and ``degree``, the number
+of parties that may be corrupt. A state machine performs no I/O: ``handle`` takes an event and
+returns effects, which send a message, write to the journal, set a timer or output the outcome.
 """
 
 import copy
@@ -64,7 +72,7 @@ class EliminationParty(TaskRunner):
     Attributes
     ----------
     last_spare
-        The party that sat out when the previous day succeeded. Set it before the start, so that
+        The standby of the previous day's successful attempt. Set it before the start, so that
         the day begins with the triple that last worked.
     """
 
@@ -109,10 +117,10 @@ class EliminationParty(TaskRunner):
                 return self._handle_after_end(event)
             case Received(sender, AttemptResult() as result) if sender in parties:
                 return self._on_result(result)
-            case Received(sender, Stopped() as stopped) if sender in parties:
-                return self._on_stopped(sender, stopped)
-            case Received(sender, Rejoined() as rejoined) if sender in listeners_of(self.agreement):
-                return self._on_rejoined(sender, rejoined)
+            case Received(sender, Stopped() as notice) if sender in parties:
+                return self._on_stopped(sender, notice)
+            case Received(sender, Rejoined() as request) if sender in listeners_of(self.agreement):
+                return self._on_rejoined(sender, request)
             case Received(_, Submission(session=self._bids.session) as bid):
                 return self._on_bid(bid)
             case TimerFired(name) if name in (_GATE, _FETCH, f"{_NO_QUORUM} {self._entered}"):
@@ -121,7 +129,7 @@ class EliminationParty(TaskRunner):
                 return self._handle_task_event(event)
 
     def bid_digests(self) -> dict[int, bytes]:
-        """Return the digest of each committed bid that counts, by bus."""
+        """Return the digest of each accepted bid, by bus."""
         decided = self._results.get(self._log.state.decision)
         if decided is not None:
             return decided.bid_digests
@@ -190,7 +198,7 @@ class EliminationParty(TaskRunner):
         return self._enter(state.attempt, state.spare) if state.attempt > self._entered else []
 
     def _enter(self, attempt: int, spare: int) -> list[Effect]:
-        """Begin an attempt, as a member or as the spare, and persist that before taking part."""
+        """Begin an attempt, as a member or as the standby, and persist that before taking part."""
         self._entered, self._has_reported = attempt, False
         self.agreement = replace(self.agreement, attempt=attempt)
         self.schedule, self._mailboxes = copy.deepcopy(self._initial_schedule), {}
@@ -237,11 +245,11 @@ class EliminationParty(TaskRunner):
                 self._exclusion_notice(group, "gate closure was over when this process started")
             ]
         state = self._log.state
-        is_genuine = rejoined.group == group and is_signed_restart(rejoined, self.agreement)
+        is_authentic = rejoined.group == group and is_signed_restart(rejoined, self.agreement)
         will_be_notified = self._inner is None or (
             self._entered > 0 and self.schedule.task.kind == BIDS
         )
-        if not is_genuine or will_be_notified or self._has_reported or state.has_seen(rejoined):
+        if not is_authentic or will_be_notified or self._has_reported or state.has_seen(rejoined):
             return []
         if resent := self._resend_attempt_notice(group, rejoined):
             return resent
@@ -271,12 +279,12 @@ class EliminationParty(TaskRunner):
         groups = sorted(set(self.agreement.groups.values()))
         # A site process that has just restarted follows no task, and needs the whole outcome.
         notices = [end_notice(self.agreement, group, decided.over) for group in groups]
-        spare = self.agreement.parties[state.spare - 1]
-        *published, ended = self._publish(decided.over, decided.last_result, spare)
-        return [*published, *notices, ended]
+        standby = self.agreement.parties[state.spare - 1]
+        *published, decide = self._publish(decided.over, decided.last_result, standby)
+        return [*published, *notices, decide]
 
     def _fetch_result(self) -> list[Effect]:
-        """Ask for the result that counts, which the spare and a lagging member do not have."""
+        """Ask for the result that counts, which the standby and a lagging member do not have."""
         request = FetchResult(self._log.state.decision)
         return [*self._to_parties(request), SetTimer(_FETCH, self._timeout_ns // 4)]
 

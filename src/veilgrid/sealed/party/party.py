@@ -2,12 +2,21 @@
 
 After a timeout or a restart, a new attempt begins once all parties are back. The day ends without a
 plan when a check fails.
+
+In the `sealed` scheme, sites secret-share their data among computing parties, which plan a day by
+ADMM under MPC. A *task* is one of the consecutive MPC computations that make up a day. An *attempt*
+is one run of the day's protocol; a timeout or a restart can begin another. A site's *bid* is its
+secret-shared optimisation problem, to which it commits at gate closure. A *group* is a process that
+runs one or more sites. The *settlement agent* collects and pays out the sites' payments. The
+*agreement* lists the day's participants, their keys and ``degree``, the number of parties that may
+be corrupt. A state machine performs no I/O: ``handle`` takes an event and returns effects, which
+send a message, write to the journal, set a timer or output the outcome.
 """
 
 import copy
 from collections.abc import Sequence
 from dataclasses import replace
-from typing import Any, Final
+from typing import Final
 
 import msgspec
 
@@ -49,6 +58,7 @@ from veilgrid.secret import Secret
 
 _RETURN_TIMER: Final = "return"
 _CLOSE_TIMER: Final = "close"
+"""Timers after an abort: for giving up the day, and for ignoring parties that rejoin late."""
 
 
 class SealedParty(TaskRunner):
@@ -88,14 +98,14 @@ class SealedParty(TaskRunner):
                     if self._has_restarted
                     else [*self._announce_key(), *self._begin()]
                 )
-            case Received(sender, Rejoined() as rejoined) if sender in listeners_of(self.agreement):
-                return self._on_rejoined(sender, rejoined)
+            case Received(sender, Rejoined() as request) if sender in listeners_of(self.agreement):
+                return self._on_rejoined(sender, request)
             case TimerFired(name) if name.startswith((_CLOSE_TIMER, _RETURN_TIMER)):
                 return self._on_wait_timer(name)
-            case Received(sender, Stopped() as stopped) if sender in self.agreement.parties:
-                return self._on_stopped(sender, stopped)
-            case Received(sender, DayOver() as over) if sender in self.agreement.parties:
-                return self._on_over(sender, over)
+            case Received(sender, Stopped() as notice) if sender in self.agreement.parties:
+                return self._on_stopped(sender, notice)
+            case Received(sender, DayOver() as notice_of_end) if sender in self.agreement.parties:
+                return self._on_over(sender, notice_of_end)
             case _:
                 return self._handle_task_event(event)
 
@@ -119,22 +129,32 @@ class SealedParty(TaskRunner):
         self, culprits: list[str], reason: str, cause: tuple[NodeId, Stopped] | None
     ) -> list[Effect]:
         """Abort because a party is silent, or because another aborted, whose notice is attached."""
-        may_follow = self._attempts.may_follow(self.agreement.attempt)
+        may_retry = self._attempts.may_follow(self.agreement.attempt)
         encoded = b"" if cause is None else msgspec.msgpack.encode(cause[1])
         if cause is not None and not culprits:
             reason = describe_dispute(*cause)
-        return self._stop(reason, culprits, is_lost=may_follow, is_silence=True, cause=encoded)
+        return self._stop(reason, culprits, is_lost=may_retry, is_silence=True, cause=encoded)
 
     def _stop(
-        self, reason: str, culprits: list[str], *, is_lost: bool, **fields: Any
+        self,
+        reason: str,
+        culprits: list[str],
+        *,
+        is_lost: bool,
+        is_silence: bool = False,
+        cause: bytes = b"",
+        restart: Rejoined | None = None,
     ) -> list[Effect]:
+        """Abort this attempt; the arguments are the fields of the abort notice."""
         agreement = self.agreement
-        stopped = self._abort_notice(reason, culprits, is_lost=is_lost, **fields)
+        notice = self._abort_notice(
+            reason, culprits, is_lost=is_lost, is_silence=is_silence, cause=cause, restart=restart
+        )
         if not is_lost:
-            return self._end_without_result(stopped, self._attempts.record(agreement.attempt))
-        effects = [*self._to_listeners(stopped), *self._to_parties(stopped)]
+            return self._end_without_result(notice, self._attempts.record(agreement.attempt))
+        effects = [*self._to_listeners(notice), *self._to_parties(notice)]
         self._attempts.is_waiting, self._inner, self._former = True, None, None
-        self._attempts.stops[self.me] = stopped
+        self._attempts.stops[self.me] = notice
         # A party that returns at the last moment for one peer would be too late for another.
         effects.append(SetTimer(f"{_CLOSE_TIMER} {agreement.attempt}", 5 * self._timeout_ns // 2))
         effects.append(SetTimer(f"{_RETURN_TIMER} {agreement.attempt}", 3 * self._timeout_ns))
@@ -163,8 +183,8 @@ class SealedParty(TaskRunner):
             return []
         if resent := self._resend_attempt_notice(group, rejoined):
             return resent
-        if refusal := self._restart_refusal(rejoined.group):
-            return [self._exclusion_notice(group, refusal)]
+        if rejection := self._restart_refusal(rejoined.group):
+            return [self._exclusion_notice(group, rejection)]
         return self._stop_for_restart(rejoined)
 
     def _is_new_restart(self, restart: Rejoined) -> bool:
@@ -176,8 +196,8 @@ class SealedParty(TaskRunner):
         if rejoined.day != self.agreement.day or self._attempts.is_waiting:
             return []  # The keys are announced to everyone when the next attempt begins.
         if self.schedule.task.kind == BIDS and not self._is_running:
-            again = [] if self._again is None else [Send(group, self._again)]
-            return [*again, Send(group, self._key_announcement)]
+            attempt_notice = [] if self._again is None else [Send(group, self._again)]
+            return [*attempt_notice, Send(group, self._key_announcement)]
         if group == self.agreement.agent:
             return []  # The agent is notified when the day ends.
         return [self._exclusion_notice(group, "gate closure was over when this process started")]
@@ -219,7 +239,10 @@ class SealedParty(TaskRunner):
         return self._give_up() if have_others_ended else self._retry_if_all_stopped()
 
     def _on_first_stop(self, author: NodeId, stopped: Stopped) -> list[Effect]:
-        """Abort after another party has timed out or restarted; failed checks arrive as alarms."""
+        """Abort after another party has timed out or restarted.
+
+        Failed checks are not handled here, because the MPC protocol reports them itself.
+        """
         if not (stopped.is_lost or stopped.is_silence):
             return []
         author, cause = root_cause(author, stopped, self.agreement, self._keys)
@@ -233,18 +256,20 @@ class SealedParty(TaskRunner):
             return self._stop_on_timeout(
                 [], "a party reported a restart that was already counted", None
             )
-        inner = self._former if cause.task < self.schedule.task.number else self._inner
-        if inner is not None and inner.state.is_aborted:
+        computation = self._former if cause.task < self.schedule.task.number else self._inner
+        if computation is not None and computation.state.is_aborted:
             return []  # This party has aborted as well, and reports that by itself.
-        return self._stop_on_timeout(at_fault(author, cause, inner), cause.reason, (author, cause))
+        return self._stop_on_timeout(
+            at_fault(author, cause, computation), cause.reason, (author, cause)
+        )
 
     def _retry_if_all_stopped(self) -> list[Effect]:
         """Begin the next attempt once all parties have stopped, from the bids if all have them."""
-        stops = list(self._attempts.stops.values())
-        if not self._attempts.is_waiting or len(stops) < len(self.agreement.parties):
+        abort_notices = list(self._attempts.stops.values())
+        if not self._attempts.is_waiting or len(abort_notices) < len(self.agreement.parties):
             return []
         has_bids = 0 in self._mailboxes and self.schedule.task.number > 0
-        is_from_bids = are_bids_incomplete(stops) or not has_bids
+        repeats_bidding = are_bids_incomplete(abort_notices) or not has_bids
         # Forward the notices, so that if one party can begin the next attempt, all of them can.
         others = [party for party in self.agreement.parties if party != self.me]
         notices = self._attempts.stops.items()
@@ -253,20 +278,23 @@ class SealedParty(TaskRunner):
         ]
         self.agreement = replace(self.agreement, attempt=self.agreement.attempt + 1)
         self._attempts.begin()
-        ahead = self._early.of_attempt()
-        if is_from_bids:
+        buffered = self._early.of_attempt()
+        if repeats_bidding:
             self.schedule, self._mailboxes = copy.deepcopy(self._initial_schedule), {}
         else:
             self.schedule.begin_again()
             self._mailboxes = {0: self._mailboxes[0]}
         attempt = self.agreement.attempt
-        gate = b"" if is_from_bids else self._bids_result
-        again = Again(self.agreement.day, attempt, is_from_bids, gate)
-        effects.append(Persist(self._attempts.record(attempt, is_from_bids=is_from_bids)))
-        self._again = again
-        effects += [*self._to_listeners(self._key_announcement), *self._to_listeners(again)]
+        bids_result = b"" if repeats_bidding else self._bids_result
+        attempt_notice = Again(self.agreement.day, attempt, repeats_bidding, bids_result)
+        effects.append(Persist(self._attempts.record(attempt, is_from_bids=repeats_bidding)))
+        self._again = attempt_notice
+        effects += [
+            *self._to_listeners(self._key_announcement),
+            *self._to_listeners(attempt_notice),
+        ]
         effects += self._begin()
-        for event in ahead:
+        for event in buffered:
             effects += self.handle(event)
         return effects
 

@@ -3,12 +3,23 @@
 Each task is one secure computation. How the parties recover from a failed attempt is left to the
 subclasses: :mod:`veilgrid.sealed.party.party` needs all parties to continue, and
 :mod:`veilgrid.sealed.party.four_parties` continues with any three of four.
+
+In the `sealed` scheme, sites secret-share their data among computing parties, which plan a day by
+ADMM under MPC. An *attempt* is one run of the day's protocol; a timeout or a restart can begin
+another. A site's *bid* is its secret-shared optimisation problem, to which it commits at gate
+closure. A *mailbox* holds the sites' submissions to one task, and the *schedule* derives the next
+task from the public outputs. A site's *shape* is the public structure of its problem: its
+dimensions and sparsity pattern. A *group* is a process that runs one or more sites. The *settlement
+agent* collects and pays out the sites' payments. The *agreement* lists the day's participants,
+their keys and ``degree``, the number of parties that may be corrupt. A state machine performs no
+I/O: ``handle`` takes an event and returns effects, which send a message, write to the journal, set
+a timer or output the outcome.
 """
 
 import copy
 from abc import ABC, abstractmethod
 from collections.abc import Mapping, Sequence
-from typing import Any, Final
+from typing import Final
 
 import msgspec
 
@@ -27,7 +38,7 @@ from veilgrid.machine import (
 )
 from veilgrid.mpc import Aborted, Finished, Mailbox, Party
 from veilgrid.mpc.inputs.client import LaterMailbox
-from veilgrid.mpc.messages import Message as Inner
+from veilgrid.mpc.messages import Message as MpcMessage
 from veilgrid.mpc.messages import Submission
 from veilgrid.mpc.preprocessing import NO_STOCK
 from veilgrid.sealed.ephemeral_keys import public_key
@@ -126,7 +137,7 @@ class TaskRunner(ABC):
         self._ending = Ending()
         self._again: Again | None = None
         self._day_key = Secret(randomness.octets(32))
-        # The sites' wait for the ephemeral keys is the first trip.
+        # The sites' wait for the ephemeral keys is the first message delay.
         self.round_count, self._trip_count = 0, 1
         # Without its key, a party that has given up can no longer read the bids in its journal.
         self._restore([record for record in records if not self._is_unreadable(record)])
@@ -151,7 +162,7 @@ class TaskRunner(ABC):
         """React to the result of the last task, which the sites have not received yet."""
 
     def bid_digests(self) -> dict[int, bytes]:
-        """Return the digest of each committed bid that counts, by bus."""
+        """Return the digest of each accepted bid, by bus."""
         return accepted_bid_digests(self._mailboxes[self.schedule.bid_task], self.schedule.absent)
 
     def _handle_task_event(self, event: Event) -> list[Effect]:
@@ -275,7 +286,7 @@ class TaskRunner(ABC):
         mailbox.accept(submission)
         return self._run() if len(mailbox.received) == len(mailbox.clients) else []
 
-    def _on_inner(self, event: Event, message: Inner) -> list[Effect]:
+    def _on_inner(self, event: Event, message: MpcMessage) -> list[Effect]:
         session = session_of(message)
         if self._former is not None and session == self._former.session:
             # A party that is still in the last task asks for a message, or has aborted.
@@ -301,10 +312,10 @@ class TaskRunner(ABC):
         return self._passed(self._inner.handle(TimerFired(START)))
 
     def _on_timer(self, name: str) -> list[Effect]:
-        tag, _, inner = name.partition(" ")
+        tag, _, timer_name = name.partition(" ")
         if self._inner is None or tag != self._tag:
             return []
-        return self._passed(self._inner.handle(TimerFired(inner)))
+        return self._passed(self._inner.handle(TimerFired(timer_name)))
 
     def _passed(self, effects: list[Effect]) -> list[Effect]:
         """Forward the computation's effects, and prefix its timers with this task's name."""
@@ -326,15 +337,15 @@ class TaskRunner(ABC):
         mailbox = self._mailboxes[task.number]
         self.round_count += finished.round_count
         self._trip_count += finished.round_count + (2 if mailbox.clients else 0)
-        opened = dict(finished.result)
-        outputs = opened.pop(PRIVATE_OUTPUTS, {})
-        result = msgspec.msgpack.encode(opened)
+        public_output = dict(finished.result)
+        outputs = public_output.pop(PRIVATE_OUTPUTS, {})
+        result = msgspec.msgpack.encode(public_output)
         self.schedule.advance(msgspec.msgpack.decode(result))
         self._forget()
         if self.schedule.task.kind == DONE:
             public = msgspec.msgpack.encode(self.schedule.outcome())
-            over = DayOver(agreement.day, agreement.attempt, task.number + 1, public, outputs)
-            return self._on_last_task(over, result)
+            notice = DayOver(agreement.day, agreement.attempt, task.number + 1, public, outputs)
+            return self._on_last_task(notice, result)
         if task.kind == BIDS:
             return [committed_bids(mailbox, result), *self._on_bids(result), *self._begin()]
         return [*self._notices(agreement.attempt, task.number, result, outputs), *self._begin()]
@@ -360,24 +371,31 @@ class TaskRunner(ABC):
     def _forget(self) -> None:
         """Drop the mailboxes that no later task reads."""
         needed = self.schedule.tasks_needed
-        self._mailboxes = {key: box for key, box in self._mailboxes.items() if key in needed}
+        self._mailboxes = {
+            task_number: mailbox
+            for task_number, mailbox in self._mailboxes.items()
+            if task_number in needed
+        }
 
     # -- the end of the day ---------------------------------------------------------------------
 
     def _publish(self, over: DayOver, result: bytes, spare: str = "") -> list[Effect]:
-        """End the day, and send the result of its last task to sites and settlement agent."""
+        """End the day, and send the result of its last task to sites and settlement agent.
+
+        ``spare`` names the one of four parties that took no part in the attempt.
+        """
         agent = self.agreement.agent
         agent_notice = [] if agent is None else [end_notice(self.agreement, agent, over)]
         notices = self._notices(over.attempt, over.task - 1, result, over.own)
         # Sites act on the result, so it is persisted first; no party may then restart the day.
-        persist, ended = self._end(over, spare)
-        return [persist, *notices, *agent_notice, ended]
+        persist, decide = self._end(over, spare)
+        return [persist, *notices, *agent_notice, decide]
 
     def _end(self, over: DayOver, spare: str = "") -> list[Effect]:
         """Persist how the day ended, for participants that come back later."""
         self._is_over = True
-        ended = self._ending.keep(over, self.round_count, self._trip_count, spare)
-        return [Persist(ended, instead_of=(DayKeyKept,)), Decide(ended)]
+        outcome = self._ending.keep(over, self.round_count, self._trip_count, spare)
+        return [Persist(outcome, instead_of=(DayKeyKept,)), Decide(outcome)]
 
     def _end_without_result(self, stopped: Stopped, began: Began) -> list[Effect]:
         """Notify everyone and erase the ephemeral key. A restart does not resume the day."""
@@ -389,19 +407,37 @@ class TaskRunner(ABC):
         """Notify one process that the day continues, or has continued, without it."""
         return Send(name, self._abort_notice(reason, []))
 
-    def _abort_notice(self, reason: str, culprits: list[str], **fields: Any) -> Stopped:
+    def _abort_notice(
+        self,
+        reason: str,
+        culprits: list[str],
+        *,
+        is_lost: bool = False,
+        is_silence: bool = False,
+        cause: bytes = b"",
+        restart: Rejoined | None = None,
+    ) -> Stopped:
         """Return this party's signed abort notice for the current task."""
-        agreement, task = self.agreement, self.schedule.task.number
-        unsigned = Stopped(agreement.day, task, reason, culprits, agreement.attempt, **fields)
+        unsigned = Stopped(
+            self.agreement.day,
+            self.schedule.task.number,
+            reason,
+            culprits,
+            self.agreement.attempt,
+            is_lost=is_lost,
+            is_silence=is_silence,
+            cause=cause,
+            restart=restart,
+        )
         return sign_abort(unsigned, self._signer)
 
     def _resend_attempt_notice(self, group: NodeId, rejoined: Rejoined) -> list[Effect]:
         """Announce this attempt to a restarted process, if it cannot have sent anything in it."""
-        again = self._again
-        if again is None or rejoined.attempt >= again.attempt:
+        attempt_notice = self._again
+        if attempt_notice is None or rejoined.attempt >= attempt_notice.attempt:
             return []
-        is_first_task = self.schedule.task.number == (0 if again.is_from_bids else 1)
-        return [Send(group, again)] if is_first_task else []
+        is_first_task = self.schedule.task.number == (0 if attempt_notice.is_from_bids else 1)
+        return [Send(group, attempt_notice)] if is_first_task else []
 
     def _handle_after_end(self, event: Event) -> list[Effect]:
         """Send the outcome to a participant that returns after the day has ended."""
@@ -412,10 +448,10 @@ class TaskRunner(ABC):
                 return [self._exclusion_notice(event.sender, GIVEN_UP)]
             return [end_notice(self.agreement, event.sender, self._ending.result.over)]
         # A party that is still in the last task cannot end without this one's messages.
-        inner = self._inner
-        if inner is None or session_of(event.message) != inner.session:
+        computation = self._inner
+        if computation is None or session_of(event.message) != computation.session:
             return []
-        return [effect for effect in inner.handle(event) if isinstance(effect, Send)]
+        return [effect for effect in computation.handle(event) if isinstance(effect, Send)]
 
 
 def committed_bids(mailbox: Mailbox, result: bytes) -> Persist:

@@ -1,7 +1,20 @@
-"""Choose the program and the inputs of each task of a sealed day [sealed 4.3]."""
+"""Choose the program and the inputs of each task of a sealed day [sealed 4.3].
+
+A *task* is one of the consecutive MPC computations that make up a day;
+:mod:`veilgrid.sealed.task_kinds` describes the kinds. A *mailbox* holds the sites' submissions to
+one task. A site's *bid* is its secret-shared optimisation problem, to which it commits at gate
+closure. A site's *shape* is the public structure of its problem: its dimensions and sparsity
+pattern. A site's *fallback* is its uncoordinated schedule, which it follows if it is excluded. The
+*network step* is the ADMM update that projects the sites' states onto the network's limits and
+yields the prices. An iteration maps its *start state* to an *updated state* by one ADMM update
+without acceleration; their difference is the *residual*. A *mixing* is a step of Anderson
+acceleration, which combines past updated states. A *site gap* is a site's part of the optimality
+gap: what its best response to the prices would save it. In a *spot check*, every site proves that
+its inputs to some past iterations follow from its bid. The *settlement agent* collects and pays out
+the sites' payments. A *price unit* is the highest tariff, rounded up to a power of two.
+"""
 
 from collections.abc import Callable, Mapping
-from functools import partial
 from typing import Any
 
 from veilgrid.coordination.public.sparsity import Shape
@@ -82,63 +95,71 @@ def program_of(
     def fixed_sites(mpc: Engine) -> dict[int, Shares]:
         return fallback_demands(mpc, params, bids, fixed_buses, absent)
 
-    def priced_in(step: int) -> PricedStep:
+    def stored_step_of(step: int) -> PricedStep:
         """Return the network step of an iteration."""
         session = session_of(schedule.state_tasks[step])
         return PricedStep(
             schedule.registers[step], schedule.bindings[step], schedule.kept[step], session
         )
 
-    sent = _submissions(schedule, mailboxes)
-    measurements = _measurements(schedule, sent, priced_in)
+    submissions = _submissions(schedule, mailboxes)
+    side_computations = _measurements(schedule, submissions, stored_step_of)
     if task.kind == STATE:
-        before = priced_in(task.iteration - 1) if task.iteration > 1 else None
-        scope, binding = schedule.check_scope, schedule.binding
-        first_shapes, fresh = shapes if task.iteration == 1 else (), schedule.fresh(task.iteration)
+        previous_step = stored_step_of(task.iteration - 1) if task.iteration > 1 else None
+        scope, active_set = schedule.check_scope, schedule.binding
+        first_shapes, recently_changed = (
+            shapes if task.iteration == 1 else (),
+            schedule.fresh(task.iteration),
+        )
         return lambda mpc: state_program(
             mpc,
             params,
             mailbox,
             fixed_sites(mpc),
-            binding,
+            active_set,
             pads,
             scope=scope,
-            fresh=fresh,
-            before=before,
+            fresh=recently_changed,
+            before=previous_step,
             shapes=first_shapes,
-            measurements=measurements,
+            measurements=side_computations,
         )
     if task.kind == SITE_GAP:
         return lambda mpc: site_gap_program(mpc, mailbox)
 
     if task.kind == CHALLENGE:
-        challenge = _challenge(schedule, sent, priced_in, _allowed_gap(schedule, tolerances))
-        return lambda mpc: challenge_program(mpc, shapes, bids, mailbox, challenge)
-    priced = priced_in(schedule.pricing_step)
+        spot_check = _challenge(
+            schedule, submissions, stored_step_of, _allowed_gap(schedule, tolerances)
+        )
+        return lambda mpc: challenge_program(mpc, shapes, bids, mailbox, spot_check)
+    stored_step = stored_step_of(schedule.pricing_step)
     if task.kind == ANSWER:
-        is_patient = schedule.defers_limit_check
+        defers_limit_check = schedule.defers_limit_check
         return lambda mpc: answer_program(
             mpc,
             params,
             mailbox,
-            priced,
+            stored_step,
             fixed_sites(mpc),
             tolerances,
-            defers_limit_check=is_patient,
-            measurements=measurements,
+            defers_limit_check=defers_limit_check,
+            measurements=side_computations,
         )
     if task.kind == RAY:
         members = schedule.members
-        return lambda mpc: ray_program(mpc, priced, members, pads)
+        return lambda mpc: ray_program(mpc, stored_step, members, pads)
     if task.kind == INFEASIBILITY:
-        suspicion = SuspectedInfeasibility(priced, absent, _allowed_gap(schedule, tolerances))
+        suspicion = SuspectedInfeasibility(stored_step, absent, _allowed_gap(schedule, tolerances))
         return lambda mpc: infeasibility_program(mpc, shapes, bids, mailbox, suspicion)
-    answers, site_gaps = sent.answers.get(task.iteration), sent.site_gaps.get(task.iteration)
+    solutions, site_gaps = (
+        submissions.answers.get(task.iteration),
+        submissions.site_gaps.get(task.iteration),
+    )
     reported = LastReported(
-        answers, site_gaps, absent, _allowed_gap(schedule, tolerances), schedule.may_replan
+        solutions, site_gaps, absent, _allowed_gap(schedule, tolerances), schedule.may_replan
     )
     return lambda mpc: certificate_program(
-        mpc, params, shapes, bids, mailbox, priced, reported, pads
+        mpc, params, shapes, bids, mailbox, stored_step, reported, pads
     )
 
 
@@ -155,45 +176,47 @@ def _submissions(schedule: TaskSchedule, mailboxes: Mapping[int, Mailbox]) -> Su
 
 
 def _measurements(
-    schedule: TaskSchedule, sent: Submissions, priced_in: Callable[[int], PricedStep]
+    schedule: TaskSchedule, sent: Submissions, stored_step_of: Callable[[int], PricedStep]
 ) -> list[Measurement]:
     """Return what the parties compute from the shared states alongside the current task."""
     task, rule = schedule.task, schedule.rule
-    inputs: dict[str, Any] = {"register": schedule.register, "sent": sent}
-    measurements: list[Measurement] = []
+    params = schedule.register
+    side_computations: list[Measurement] = []
     if not sent.buses:
-        return measurements
+        return side_computations
     if task.kind == STATE and schedule.is_safeguard_due:
-        measurements.append(partial(step_square, **inputs, iteration=task.iteration))
-    if moves := schedule.balanced_moves:
-        priced = {step: priced_in(step) for step in range(moves[0] - 1, moves[-1] + 1)}
-        measurements.append(
-            partial(find_unbalanced_intervals, sent=sent, priced=priced, iterations=moves)
+        side_computations.append(lambda mpc: step_square(mpc, params, sent, task.iteration))
+    if iterations := schedule.balanced_moves:
+        network_steps = {
+            step: stored_step_of(step) for step in range(iterations[0] - 1, iterations[-1] + 1)
+        }
+        side_computations.append(
+            lambda mpc: find_unbalanced_intervals(mpc, sent, network_steps, iterations)
         )
     if task.kind == ANSWER and rule.unmeasured:
         window, new_count = tuple(rule.window), len(rule.unmeasured)
-        measurements.append(partial(mixing_products, **inputs, window=window, new_count=new_count))
+        side_computations.append(lambda mpc: mixing_products(mpc, params, sent, window, new_count))
     if task.kind == ANSWER and schedule.is_review_due:
-        measurements.append(draw_coin)
-    return measurements
+        side_computations.append(draw_coin)
+    return side_computations
 
 
 def _challenge(
     schedule: TaskSchedule,
     sent: Submissions,
-    priced_in: Callable[[int], PricedStep],
+    stored_step_of: Callable[[int], PricedStep],
     allowed: float,
 ) -> Challenge:
     """Return the inputs of the spot check that is due."""
     checked = {}
     for number in schedule.spot_check.iterations:
         before, origin = number - 1, schedule.mixtures[number - 1]
-        is_image = origin == Mixture(before) and before not in schedule.answer_tasks
+        is_unmixed = origin == Mixture(before) and before not in schedule.answer_tasks
         checked[number] = CheckedIteration(
             number,
-            priced_in(before),
+            stored_step_of(before),
             schedule.params_of(number),
-            origin=None if is_image or before < FIRST_PROVABLE else origin,
+            origin=None if is_unmixed or before < FIRST_PROVABLE else origin,
             has_image=schedule.mixtures[number].base == number or number in schedule.answer_tasks,
         )
     return Challenge(schedule.spot_check, checked, sent, schedule.settings.relaxation, allowed)
@@ -211,12 +234,12 @@ def public_numbers(schedule: TaskSchedule) -> bytes:
     if schedule.task.kind == STATE:
         return current
     steps = {schedule.pricing_step, schedule.task.iteration - 1} & set(schedule.bindings)
-    priced = [
+    step_digests = [
         coefficients_digest(schedule.registers[step], schedule.bindings[step].active())
         for step in sorted(steps)
     ]
     mixtures = repr(schedule.mixtures).encode() if schedule.task.kind == CHALLENGE else b""
-    return b"".join([current, *priced, mixtures])
+    return b"".join([current, *step_digests, mixtures])
 
 
 def with_public_check(program: Program, public: bytes, *, is_beside: bool) -> Program:

@@ -5,6 +5,14 @@ squared currents from flows and voltages, flows from losses, and voltages from b
 of a squared voltage is approximated by a polynomial around one. The first sweep is LinDistFlow, and
 each further one reduces the error about a hundredfold. Only verdicts and extreme values are
 revealed.
+
+A site's *bid* is its secret-shared optimisation problem, to which it commits at gate closure. A
+value at *scale* ``2**k`` is a fixed-point integer with ``k`` fractional bits. In array shapes, the
+axis *word* holds the two 64-bit words of a field element.
+
+The result of the AC power flow has the keys ``low`` (undervoltage), ``high`` (overvoltage),
+``over`` (overload), ``moving`` (not converged) and ``shown`` (the revealed differences between the
+AC and the linear model). ``untried`` lists the locations whose values were too large to run it.
 """
 
 from collections.abc import Sequence
@@ -64,6 +72,8 @@ LOADING_MAX: Final = 16.0
 """No power flow is run if a branch carries more than this multiple of its rating."""
 
 WIDE: Final = POWER_BITS + FACTOR_BITS
+"""Fractional bits of a power or a voltage times a public coefficient."""
+
 
 VOLTAGE_MAX: Final = 2**40
 LOADED_MAX: Final = COMPARED_BOUND // 4
@@ -101,10 +111,10 @@ class _PowerFlow:
         units of ``2**-32`` avoids all gates.
         """
         flat = np.concatenate([part.reshape(-1, 2) for part in parts])
-        wide = self.mpc.wrap(flat, COMPARED_BOUND // 2) + 2 ** (bits - 1)
-        is_near = self.is_in_range and not is_exact and self.mpc.n <= NEAR_PARTIES_MAX
-        truncate = self.mpc.truncate_nearly if is_near else self.mpc.truncate
-        truncated = yield from truncate(wide.claim(COMPARED_BOUND), bits)
+        untruncated = self.mpc.wrap(flat, COMPARED_BOUND // 2) + 2 ** (bits - 1)
+        is_approximate = self.is_in_range and not is_exact and self.mpc.n <= NEAR_PARTIES_MAX
+        truncate = self.mpc.truncate_nearly if is_approximate else self.mpc.truncate
+        truncated = yield from truncate(untruncated.claim(COMPARED_BOUND), bits)
         sizes = np.cumsum([part.size // 2 for part in parts])[:-1]
         pieces = np.split(truncated.data, sizes)
         return [piece.reshape(part.shape) for piece, part in zip(pieces, parts, strict=True)]
@@ -124,33 +134,35 @@ class _PowerFlow:
 
     def update_flows(self) -> Steps[None]:
         """Sum the flow at the receiving end of each branch, including downstream losses."""
-        wide_p = _widen(self.demand_p)
-        charge = scale_by_bus(self.tree.shunt_pu, self.voltage)
+        demand_p = _widen(self.demand_p)
+        charging = scale_by_bus(self.tree.shunt_pu, self.voltage)
         if self.tree.conductance_pu.any():
-            lost = scale_by_bus(self.tree.conductance_pu, self.voltage)
-            wide_p = _elementwise(_add, wide_p, lost)
-        wide_q = _elementwise(_subtract, _widen(self.demand_q), charge)
+            shunt_loss = scale_by_bus(self.tree.conductance_pu, self.voltage)
+            demand_p = _elementwise(_add, demand_p, shunt_loss)
+        demand_q = _elementwise(_subtract, _widen(self.demand_q), charging)
         loss_p = scale_by_bus(self.tree.resistance_pu, self.current)
         loss_q = scale_by_bus(self.tree.reactance_pu, self.current)
-        wide = []
-        for demand, loss in ((wide_p, loss_p), (wide_q, loss_q)):
-            wide.append(
+        untruncated = []
+        for demand, loss in ((demand_p, loss_p), (demand_q, loss_q)):
+            untruncated.append(
                 _elementwise(
                     _subtract, subtree_sums(self.tree, _elementwise(_add, demand, loss)), loss
                 )
             )
-        self.flow_p, self.flow_q = yield from self.truncate(wide, FACTOR_BITS)
+        self.flow_p, self.flow_q = yield from self.truncate(untruncated, FACTOR_BITS)
 
     def update_voltages(self) -> Steps[None]:
         """Subtract the voltage drops along the paths from the substation."""
         tree = self.tree
-        squared = tree.resistance_pu**2 + tree.reactance_pu**2
-        lost = path_sums(tree, scale_by_bus(squared, self.current))
-        drop = _elementwise(_add, lossless_drops(tree, self.flow_p, self.flow_q), lost)
-        top = self.mpc.constant([to_fixed_point(self.slack_squared, WIDE)]).repeat(drop.size // 2)
-        wide = _elementwise(_subtract, top.data.reshape(drop.shape), drop)
-        self.wide_voltage = wide
-        (self.voltage,) = yield from self.truncate([wide], FACTOR_BITS)
+        squared_impedance = tree.resistance_pu**2 + tree.reactance_pu**2
+        loss_drop = path_sums(tree, scale_by_bus(squared_impedance, self.current))
+        drop = _elementwise(_add, lossless_drops(tree, self.flow_p, self.flow_q), loss_drop)
+        slack_voltage = self.mpc.constant([to_fixed_point(self.slack_squared, WIDE)]).repeat(
+            drop.size // 2
+        )
+        untruncated = _elementwise(_subtract, slack_voltage.data.reshape(drop.shape), drop)
+        self.wide_voltage = untruncated
+        (self.voltage,) = yield from self.truncate([untruncated], FACTOR_BITS)
 
     def find_collapse(self, lossless: Words) -> Steps[list[list[int]]]:
         """Reveal where losses lower a voltage too much for the sweeps to converge."""
@@ -178,10 +190,14 @@ class _PowerFlow:
         """Compute the squared currents as the squared flows over the squared receiving voltage."""
         deviation, squared, power = self.deviation, self.deviation_squared, self.power
         # 1 / (1 + e) = 1 - e + e^2 (1 - e + e^2) - ..., |e| < 0.2
-        ramp = _elementwise(_subtract, self._one(deviation), deviation)
-        (rest,) = yield from self.products([(squared, _elementwise(_add, ramp, squared))])
-        (rest,) = yield from self.truncate([rest], POWER_BITS)
-        (current,) = yield from self.products([(power, _elementwise(_add, ramp, rest))])
+        linear_term = _elementwise(_subtract, self._one(deviation), deviation)
+        (higher_terms,) = yield from self.products(
+            [(squared, _elementwise(_add, linear_term, squared))]
+        )
+        (higher_terms,) = yield from self.truncate([higher_terms], POWER_BITS)
+        (current,) = yield from self.products(
+            [(power, _elementwise(_add, linear_term, higher_terms))]
+        )
         (self.current,) = yield from self.truncate([current], POWER_BITS)
         self.current[self.tree.root] = 0
 
@@ -202,26 +218,26 @@ class _PowerFlow:
         """Return squared apparent power at both ends of each branch, over its squared rating."""
         tree, rated = self.tree, self.register.limits.rated
         half = tree.charging_pu / 2.0
-        above = np.where(tree.parent < 0, 0, tree.parent)
-        charge_up = scale_by_bus(half, np.ascontiguousarray(self.voltage[above]))
-        charge_down = scale_by_bus(half, self.voltage)
-        far_q = _elementwise(_add, _widen(self.flow_q), charge_down)
-        near_p = _elementwise(
+        parents = np.where(tree.parent < 0, 0, tree.parent)
+        sending_charging = scale_by_bus(half, np.ascontiguousarray(self.voltage[parents]))
+        receiving_charging = scale_by_bus(half, self.voltage)
+        receiving_q = _elementwise(_add, _widen(self.flow_q), receiving_charging)
+        sending_p = _elementwise(
             _add, _widen(self.flow_p), scale_by_bus(tree.resistance_pu, self.current)
         )
-        near_q = _elementwise(
+        sending_q = _elementwise(
             _add, _widen(self.flow_q), scale_by_bus(tree.reactance_pu, self.current)
         )
-        near_q = _elementwise(_subtract, near_q, charge_up)
+        sending_q = _elementwise(_subtract, sending_q, sending_charging)
         inverse_rating = 1.0 / tree.rating_pu[rated]
-        wide = [far_q[rated], near_p[rated], near_q[rated]]
+        untruncated = [receiving_q[rated], sending_p[rated], sending_q[rated]]
         truncated = yield from self.truncate(
-            [np.ascontiguousarray(part) for part in wide], FACTOR_BITS
+            [np.ascontiguousarray(part) for part in untruncated], FACTOR_BITS
         )
         parts = [np.ascontiguousarray(self.flow_p[rated]), *truncated]
-        words = encode_words(factors(inverse_rating))
+        encoded = encode_words(factors(inverse_rating))
         shares = [
-            np.array([_scale(words[[row]], part[row]) for row in range(len(rated))])
+            np.array([_scale(encoded[[row]], part[row]) for row in range(len(rated))])
             for part in parts
         ]
         loadings = yield from self.truncate(shares, FACTOR_BITS)
@@ -232,7 +248,7 @@ class _PowerFlow:
 
 
 def _are_shunts_small(params: Register) -> bool:
-    """Return whether the shunts that :func:`find_out_of_reach` ignores keep the flows in range."""
+    """Return whether the shunts that :func:`find_out_of_range` ignores keep the flows in range."""
     tree = params.limits.tree
     shunt_flow = added(params.members * (np.abs(tree.shunt_pu) + np.abs(tree.conductance_pu)))
     drops = 2.0 * (np.abs(tree.resistance_pu) + np.abs(tree.reactance_pu)) * shunt_flow
@@ -292,14 +308,14 @@ def electrical_check(
     )
     if locations:
         return untried_result(locations)
-    limits, voltage_range, (ratings, loaded, heaviest) = yield from together(
+    limits, voltage_range, (ratings, squared_loadings, highest_loading) = yield from together(
         _check_voltages(mpc, params, power_flow, previous),
         _voltage_extremes(mpc, power_flow, voltage_masks),
         _check_ratings(mpc, params, power_flow, loading_masks),
     )
     extremes, loading = yield from together(
         _reveal_rounded(mpc, power_flow, voltage_range, POWER_BITS),
-        _reveal_rounded(mpc, power_flow, heaviest, 2 * POWER_BITS),
+        _reveal_rounded(mpc, power_flow, highest_loading, 2 * POWER_BITS),
     )
     result: dict[str, Any] = {**limits, **ratings} | {
         "vm_min_pu": round(extremes[0] ** 0.5, 4),
@@ -307,7 +323,9 @@ def electrical_check(
         "loading_max": round(loading[0] ** 0.5, 3) if loading else None,
     }
     if is_shown and has_violations(result) and not result["moving"]:
-        result["shown"] = yield from _reveal_model_errors(mpc, params, power_flow, result, loaded)
+        result["shown"] = yield from _reveal_model_errors(
+            mpc, params, power_flow, result, squared_loadings
+        )
     return result
 
 
@@ -405,13 +423,13 @@ def _negative_locations(mpc: Mpc, params: Register, slacks: list[Shares]) -> Ste
 
 def untried_result(locations: list[list[int]]) -> dict[str, Any]:
     """Return the result for a plan whose power flow could not be run at these locations."""
-    nothing = dict.fromkeys(("vm_min_pu", "vm_max_pu", "loading_max"))
+    no_extremes = dict.fromkeys(("vm_min_pu", "vm_max_pu", "loading_max"))
     return {
         "low": [],
         "high": [],
         "over": [],
         "moving": len(locations),
-        **nothing,
+        **no_extremes,
         "untried": locations,
     }
 
@@ -430,7 +448,7 @@ def _reveal_model_errors(
     result: dict[str, Any] = {"low": [], "high": [], "over": []}
     locations = [(name, *location) for name in ("low", "high") for location in verdict[name]]
     buses = np.array([bus for _, bus, _ in locations], dtype=np.int64)
-    intervals = np.array([time for *_, time in locations], dtype=np.int64)
+    intervals = np.array([interval for *_, interval in locations], dtype=np.int64)
     if locations:
         errors = _elementwise(
             _subtract,
@@ -438,8 +456,8 @@ def _reveal_model_errors(
             power_flow.voltage[buses, intervals],
         )
         numbers = yield from _reveal_rounded(mpc, power_flow, errors, POWER_BITS)
-        for (name, bus, time), number in zip(locations, numbers, strict=True):
-            result[name].append([bus, time, number])
+        for (name, bus, interval), number in zip(locations, numbers, strict=True):
+            result[name].append([bus, interval, number])
     if verdict["over"]:
         result["over"] = yield from _reveal_branch_errors(
             mpc, params, power_flow, verdict["over"], ends
@@ -467,7 +485,7 @@ def _reveal_branch_errors(
 ) -> Steps[list[list[float]]]:
     rated = params.limits.rated
     rows = np.searchsorted(rated, np.array([branch for branch, _ in over]))
-    intervals = np.array([time for _, time in over], dtype=np.int64)
+    intervals = np.array([interval for _, interval in over], dtype=np.int64)
     inverse_rating = encode_words(factors(1.0 / params.limits.tree.rating_pu[rated[rows]]))
     parts = [flow[rated[rows], intervals] for flow in (power_flow.first_p, power_flow.first_q)]
     scaled = [PRIME_FIELD.multiply(np.ascontiguousarray(part), inverse_rating) for part in parts]
@@ -476,32 +494,34 @@ def _reveal_branch_errors(
     linear = _add(*squares)
     errors = np.concatenate([_elementwise(_subtract, end[rows, intervals], linear) for end in ends])
     numbers = yield from _reveal_rounded(mpc, power_flow, errors, 2 * POWER_BITS)
-    far, near = numbers[: len(over)], numbers[len(over) :]
-    return [[*location, max(pair)] for location, *pair in zip(over, far, near, strict=True)]
+    receiving, sending = numbers[: len(over)], numbers[len(over) :]
+    return [
+        [*location, max(pair)] for location, *pair in zip(over, receiving, sending, strict=True)
+    ]
 
 
 def _check_voltages(
     mpc: Mpc, params: Register, power_flow: _PowerFlow, previous: Words
 ) -> Steps[dict[str, Any]]:
     """Compare the voltages with their limits and with their values in the previous sweep."""
-    network, interval_count = params.voltage_limits, params.interval_count
+    voltage_limits, interval_count = params.voltage_limits, params.interval_count
     flat = power_flow.wide_voltage.reshape(-1, 2)
     slacks: list[Words] = []
-    for limit, sign in zip(network, (1.0, -1.0), strict=True):
+    for limit, sign in zip(voltage_limits, (1.0, -1.0), strict=True):
         if limit is None:
             continue
-        edges = (limit * limit - sign * TOLERANCE_PU).tolist()
-        bounds = [to_fixed_point(edge, WIDE) for edge in edges]
+        squared_limits = (limit * limit - sign * TOLERANCE_PU).tolist()
+        bounds = [to_fixed_point(squared_limit, WIDE) for squared_limit in squared_limits]
         ceiling = np.repeat(mpc.constant(bounds).data, interval_count, axis=0)
         slacks.append(_subtract(flat, ceiling) if sign > 0 else _subtract(ceiling, flat))
-    step = _subtract(power_flow.voltage.reshape(-1, 2), previous.reshape(-1, 2))
-    settled = mpc.constant([to_fixed_point(SETTLED_PU, POWER_BITS)]).data
-    allowed = np.repeat(settled, len(step), axis=0)
-    slacks += [_add(allowed, step), _subtract(allowed, step)]
+    change = _subtract(power_flow.voltage.reshape(-1, 2), previous.reshape(-1, 2))
+    change_max = mpc.constant([to_fixed_point(SETTLED_PU, POWER_BITS)]).data
+    allowed = np.repeat(change_max, len(change), axis=0)
+    slacks += [_add(allowed, change), _subtract(allowed, change)]
     bits = np.array((yield from reveal_negative(mpc, slacks))).reshape(len(slacks), len(flat))
     rows = list(bits)
     result: dict[str, Any] = {"low": [], "high": []}
-    for name, limit in zip(("low", "high"), network, strict=True):
+    for name, limit in zip(("low", "high"), voltage_limits, strict=True):
         if limit is not None:
             indices = np.flatnonzero(rows.pop(0))
             result[name] = [
@@ -518,8 +538,8 @@ def _check_ratings(
     rated = params.limits.rated
     if not len(rated):
         return {"over": []}, (power_flow.current, power_flow.current), PRIME_FIELD.zeros(0)
-    far, near = yield from power_flow.squared_loadings()
-    loadings = np.concatenate([far.reshape(-1, 2), near.reshape(-1, 2)])
+    receiving, sending = yield from power_flow.squared_loadings()
+    loadings = np.concatenate([receiving.reshape(-1, 2), sending.reshape(-1, 2)])
     bound = to_fixed_point(1.0 + TOLERANCE_PU, 2 * POWER_BITS)
     ceiling = np.repeat(mpc.constant([bound]).data, len(loadings), axis=0)
     bits, highest = yield from together(
@@ -528,5 +548,5 @@ def _check_ratings(
     )
     half, interval_count = len(loadings) // 2, params.interval_count
     indices = sorted({index % half for index, bit in enumerate(bits) if bit})
-    over = [[int(rated[index // interval_count]), index % interval_count] for index in indices]
-    return {"over": over}, (far, near), highest.data
+    overloads = [[int(rated[index // interval_count]), index % interval_count] for index in indices]
+    return {"over": overloads}, (receiving, sending), highest.data

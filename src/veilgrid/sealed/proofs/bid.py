@@ -4,6 +4,9 @@ A bid is the site's own problem (:class:`veilgrid.grid.site.Site`) in fixed-poin
 kinds of devices, and hence the sparsity pattern of its matrices, are public parameters, but every
 number in it is secret. A proof is the plan with its Lagrange multipliers at the agreed prices, so
 that feasibility, signs and complementarity can be checked without solving anything.
+
+A site's *fallback* is its uncoordinated schedule, which it follows if it is excluded. A *price
+unit* is the highest tariff, rounded up to a power of two.
 """
 
 from typing import Final
@@ -55,14 +58,14 @@ def bid_of(site: Site, unit: float, alone: Floats) -> Integers:
     ]
     powers = [site.load_p, site.load_q, *fallback_of(site)]
     fallback_cost = np.array([site.cost(site.uncontrolled) / unit])
-    curved = site.quadratic[np.flatnonzero(site.quadratic)] / unit
-    secret = [entries, reactive.data, curved]
+    curvatures = site.quadratic[np.flatnonzero(site.quadratic)] / unit
+    coefficients = [entries, reactive.data, curvatures]
     parts = [
         *(_to_fixed_point(site, part, POWER_BITS, POWER_MAX) for part in powers),
         _to_fixed_point(site, fallback_cost, POWER_BITS, PRICE_MAX),
         _to_fixed_point(site, np.clip(alone, site.lower, site.upper), POWER_BITS, POWER_MAX),
         *(_to_fixed_point(site, part, POWER_BITS, POWER_MAX) for part in bounds),
-        *(_to_fixed_point(site, part, FACTOR_BITS, FACTOR_MAX) for part in secret),
+        *(_to_fixed_point(site, part, FACTOR_BITS, FACTOR_MAX) for part in coefficients),
         _to_fixed_point(site, site.linear / unit, POWER_BITS, PRICE_MAX),
     ]
     return np.concatenate(parts)
@@ -72,8 +75,8 @@ def _to_fixed_point(site: Site, values: Floats, bits: int, bound: int) -> Intege
     """Convert values to fixed point, and reject those that exceed the bound."""
     scaled = np.rint(np.asarray(values) * 2.0**bits)
     if not np.all(np.abs(scaled) <= bound):
-        worst = float(np.max(np.abs(values)))
-        problem = f"a coefficient of {worst:g} per-unit does not fit the fixed-point range"
+        largest = float(np.max(np.abs(values)))
+        problem = f"a coefficient of {largest:g} per-unit does not fit the fixed-point range"
         raise InputError([Finding(f"site {site.name}", problem, "use another base_mva")])
     return np.asarray(scaled, dtype=np.int64)
 
@@ -98,7 +101,8 @@ def proof_of(
     point : (variable,), per-unit
         The site's optimal response to the prices, at which its cost is linearised.
     row_multipliers : (row,), currency
-        The multipliers of the site's own constraints at ``point``; positive pushes up.
+        The multipliers of the site's own constraints at ``point``; positive where a lower bound
+        binds.
     price_p, price_q : (interval,), currency per per-unit
         The agreed prices.
     unit
@@ -106,36 +110,42 @@ def proof_of(
 
     Notes
     -----
-    Any point and any multipliers prove a lower bound of the site's cost. ``above - below`` is the
-    reduced cost at them, split with a few steps to spare, so that rounding makes neither negative.
+    Any point and any multipliers prove a lower bound of the site's cost. The multipliers of the
+    lower and the upper bounds differ by the reduced cost. Both get a margin of a few fixed-point
+    units, so that rounding makes neither negative.
     """
     multipliers = _quantise(row_multipliers / unit, POWER_BITS)
-    up = np.where(np.isfinite(site.row_lower), np.maximum(multipliers, 0.0), 0.0)
-    down = np.where(np.isfinite(site.row_upper), np.maximum(-multipliers, 0.0), 0.0)
+    lower_multipliers = np.where(np.isfinite(site.row_lower), np.maximum(multipliers, 0.0), 0.0)
+    upper_multipliers = np.where(np.isfinite(site.row_upper), np.maximum(-multipliers, 0.0), 0.0)
     is_equality = site.row_lower == site.row_upper
-    up, down = np.where(is_equality, multipliers, up), np.where(is_equality, 0.0, down)
-    curved = np.flatnonzero(site.quadratic)
+    lower_multipliers, upper_multipliers = (
+        np.where(is_equality, multipliers, lower_multipliers),
+        np.where(is_equality, 0.0, upper_multipliers),
+    )
+    quadratic_columns = np.flatnonzero(site.quadratic)
     curvature_term = _quantise(site.quadratic / unit, FACTOR_BITS) * _quantise(point, POWER_BITS)
     matrix, reactive = site.matrix.copy(), site.inject_q.copy()
     matrix.data = _quantise(matrix.data, FACTOR_BITS)
     reactive.data = _quantise(reactive.data, FACTOR_BITS)
-    reduced = (
+    reduced_costs = (
         curvature_term
         + _quantise(site.linear / unit, POWER_BITS)
         - site.inject_p.T @ _quantise(price_p / unit, POWER_BITS)
         - reactive.T @ _quantise(price_q / unit, POWER_BITS)
-        - matrix.T @ (up - down)
+        - matrix.T @ (lower_multipliers - upper_multipliers)
     )
     scale = 2.0**POWER_BITS
-    rounded = np.rint(reduced * scale).astype(np.int64)
-    above = np.maximum(rounded, 0) + SLACK
-    rows = [np.rint(part * scale).astype(np.int64) for part in (up, down)]
+    rounded = np.rint(reduced_costs * scale).astype(np.int64)
+    lower_bound_multipliers = np.maximum(rounded, 0) + SLACK
+    rows = [
+        np.rint(part * scale).astype(np.int64) for part in (lower_multipliers, upper_multipliers)
+    ]
     return np.concatenate(
         [
             _to_fixed_point(site, x, POWER_BITS, POWER_MAX),
-            _to_fixed_point(site, point[curved], POWER_BITS, POWER_MAX),
-            above,
-            above - rounded,
+            _to_fixed_point(site, point[quadratic_columns], POWER_BITS, POWER_MAX),
+            lower_bound_multipliers,
+            lower_bound_multipliers - rounded,
             *rows,
         ]
     )
@@ -149,5 +159,5 @@ def _quantise(values: Floats, bits: int) -> Floats:
 def parts_of(vector: Integers, parts: dict[str, int]) -> dict[str, Integers]:
     """Cut a vector into its named parts."""
     ends = np.cumsum(list(parts.values()))
-    invariant(len(vector) == int(ends[-1]), "a vector has the length of its parts")
+    invariant(len(vector) == int(ends[-1]), "a vector is as long as its parts together")
     return dict(zip(parts, np.split(vector, ends[:-1]), strict=True))

@@ -3,9 +3,20 @@
 Weight the network constraints by their shadow prices. If the smallest weighted load that the sites
 can achieve still exceeds the weighted limits, no plan is feasible [Farkas]. That minimum is a
 linear program for each site over its committed constraints. Its solution and multipliers are
-checked like those of the certificate, using only the congestion part of the prices and zero device
-costs. The optimality gap of each proof counts against the claim of infeasibility. A site that gives
-less relief than it could therefore cannot make a day infeasible, and is identified instead.
+checked like those of the final optimality certificate, using only the congestion part of the prices
+and zero device costs. The optimality gap of each proof counts against the claim of infeasibility. A
+site that gives less relief than it could therefore cannot make a day infeasible, and is identified
+instead.
+
+A site's *bid* is its secret-shared optimisation problem, to which it commits at gate closure. A
+site's *shape* is the public structure of its problem: its dimensions and sparsity pattern. The
+*ray* is the congestion part of the prices, which serves as a Farkas certificate of infeasibility.
+The *network step* is the ADMM update that projects the sites' states onto the network's limits and
+yields the prices. A *price unit* is the highest tariff, rounded up to a power of two. A value at
+*scale* ``2**k`` is a fixed-point integer with ``k`` fractional bits.
+
+In the result, ``unproved`` lists the sites whose proofs fail, ``is_unmet`` says whether the day is
+infeasible, and ``unmet`` lists the constraints that cannot be met.
 """
 
 from collections.abc import Sequence
@@ -74,35 +85,38 @@ def infeasibility_program(
     If they are infeasible, the violations that remain under the most relieving demands are opened
     too, coarsely rounded.
     """
-    proved = yield from accept_inputs(mpc, proofs, PRICE_MAX)
-    priced, params = suspicion.priced, suspicion.priced.register
-    runs = {bus: shapes[bus].proof_runs for bus in proved.vectors}
-    proved = yield from check_ranges(mpc, proved, runs)
-    if proved.flags:
-        return proved.failure_result
-    step = priced.step(mpc)
+    proof_inputs = yield from accept_inputs(mpc, proofs, PRICE_MAX)
+    stored_step, params = suspicion.priced, suspicion.priced.register
+    segments = {bus: shapes[bus].proof_runs for bus in proof_inputs.vectors}
+    proof_inputs = yield from check_ranges(mpc, proof_inputs, segments)
+    if proof_inputs.flags:
+        return proof_inputs.failure_result
+    step = stored_step.step(mpc)
     site_bids = committed_bids_of(mpc, shapes, bids, suspicion.absent)
     stack = _without_costs(
-        mpc, Stack.of(shapes, site_bids, [proved.vectors.get(bus) for bus in range(len(shapes))])
+        mpc,
+        Stack.of(shapes, site_bids, [proof_inputs.vectors.get(bus) for bus in range(len(shapes))]),
     )
     buses = np.arange(len(shapes), dtype=np.int64)
     ray_p = yield from round_to_narrow(mpc, step.prices(buses, is_ray=True))
     ray_q = yield from round_to_narrow(mpc, step.prices(buses, is_reactive=True))
     kkt = yield from check_kkt(mpc, stack, ray_p, ray_q)
-    outside = yield from check_assumed_ranges(mpc, kkt.assumed_ranges)
+    out_of_range = yield from check_assumed_ranges(mpc, kkt.assumed_ranges)
     weighted_loads = yield from payments(mpc, stack, ray_p, ray_q, kkt.demand_p, kkt.demand_q)
     large_gaps, is_exceeded = yield from _check_gaps_and_limits(
-        mpc, step, kkt.gaps, weighted_loads, suspicion, sorted(proved.vectors)
+        mpc, step, kkt.gaps, weighted_loads, suspicion, sorted(proof_inputs.vectors)
     )
-    failed = {bus for bus, count in enumerate(kkt.failed) if count} | set(outside) | set(large_gaps)
+    failed = (
+        {bus for bus, count in enumerate(kkt.failed) if count} | set(out_of_range) | set(large_gaps)
+    )
     if failed or not is_exceeded:
         return {"unproved": sorted(failed), "is_unmet": False}
-    rows = priced.binding.active().binding()
+    rows = stored_step.binding.active().binding()
     demand_p, demand_q = (
         order_by_bus(mpc, params, buses, part) for part in (kkt.demand_p, kkt.demand_q)
     )
-    worst = yield from reveal_excess(mpc, params, demand_p, demand_q, rows)
-    return {"unproved": [], "is_unmet": True, "unmet": worst}
+    violations = yield from reveal_excess(mpc, params, demand_p, demand_q, rows)
+    return {"unproved": [], "is_unmet": True, "unmet": violations}
 
 
 def _without_costs(mpc: Engine, stack: Stack) -> Stack:
@@ -122,19 +136,19 @@ def _check_gaps_and_limits(
     """Reveal which sites' gaps are too large, and whether the joint minimum exceeds the limits."""
     subtract = PRIME_FIELD.subtract
     tolerance = to_fixed_point(suspicion.allowed / max(len(members), 1), COST_BITS + 1)
-    member_gaps = np.ascontiguousarray(gaps.data[list(members)])
+    site_gaps = np.ascontiguousarray(gaps.data[list(members)])
     tolerances = mpc.constant([tolerance] * len(members)).data
     # No honest gap is negative; subtracting a negative one would increase the total.
     slacks = np.concatenate(
-        [subtract(tolerances, member_gaps), PRIME_FIELD.add(tolerances, member_gaps)]
+        [subtract(tolerances, site_gaps), PRIME_FIELD.add(tolerances, site_gaps)]
     )
     rescale = encode([2 ** (COST_BITS + 1 - POWER_BITS - FACTOR_BITS)])
     bound = PRIME_FIELD.scale(rescale, step.rent().data)
     minimum = subtract(weighted_loads.sum().data, gaps.sum().data)
-    beyond_bounds = subtract(minimum, bound)
+    excess = subtract(minimum, bound)
     margin = to_fixed_point(INFEASIBILITY_MIN + suspicion.allowed, COST_BITS + 1)
-    over = subtract(beyond_bounds, mpc.constant([margin]).data)
-    values = mpc.wrap(np.concatenate([slacks, over]), HONEST_MAX)
+    excess_over_margin = subtract(excess, mpc.constant([margin]).data)
+    values = mpc.wrap(np.concatenate([slacks, excess_over_margin]), HONEST_MAX)
     *verdicts, is_exceeded = yield from not_negative(mpc, values, HONEST_MAX)
     pairs = zip([*members, *members], verdicts, strict=True)
     return sorted({bus for bus, is_valid in pairs if not is_valid}), is_exceeded

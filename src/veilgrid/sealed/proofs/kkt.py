@@ -1,6 +1,18 @@
 """KKT checks on shares that each site's plan is optimal for its bid [sealed 5, 6].
 
 Each check is the sign of a shared number. Only the number of checks that a site fails is revealed.
+
+A site's *bid* is its secret-shared optimisation problem, to which it commits at gate closure. A
+site's *proof* is its plan with the Lagrange multipliers that show it to be optimal. A *row* is one
+of a site's own linear constraints, and the *owner* of a value is the index of its site. A site's
+*fallback* is its uncoordinated schedule, which it follows if it is excluded. A *price unit* is the
+highest tariff, rounded up to a power of two. A value at *scale* ``2**k`` is a fixed-point integer
+with ``k`` fractional bits.
+
+Bids and proofs are split into named parts. In a proof, ``x`` is the plan and ``point`` is where its
+cost is linearised. ``above`` and ``below`` are the multipliers of the variables' lower and upper
+bounds, and ``row_above`` and ``row_below`` those of the rows. ``curved`` selects the variables with
+a quadratic cost.
 """
 
 from collections.abc import Sequence
@@ -52,7 +64,10 @@ PRODUCT_GROUP: Final = 64
 
 
 class AssumedRange(NamedTuple):
-    """Shared numbers that the KKT checks assume to be small, with their owners and their bound."""
+    """Shared numbers that the KKT checks assume to be small, with their owners and their bound.
+
+    ``group`` is the number of values that one range check covers.
+    """
 
     values: Words
     owners: Integers
@@ -64,10 +79,14 @@ class AssumedRange(NamedTuple):
 class Products:
     """The products of two secrets that the checks need, summed by constraint or variable.
 
-    ``activity`` is the constraint matrix times the plan, and ``pull`` its transpose times the
-    multipliers. ``moved_q`` is the reactive injection, and ``pull_q`` the reactive prices' term of
-    the reduced costs. ``bent`` and ``bent_point`` are the curvatures times the plan and times the
-    linearisation point.
+    Attributes
+    ----------
+    activity, pull
+        The constraint matrix times the plan, and its transpose times the multipliers.
+    moved_q, pull_q
+        The reactive injections, and the reactive prices' term of the reduced costs.
+    bent, bent_point
+        The quadratic cost coefficients times the plan, and times the linearisation point.
     """
 
     activity: Words
@@ -105,33 +124,38 @@ def check_kkt(mpc: Mpc, stack: Stack, price_p: Shares, price_q: Shares) -> Steps
     """Check every site's plan and multipliers at prices of scale 2**32 against its bid."""
     products = yield from _compute_products(mpc, stack, price_q)
     demand_p = active_demands(stack)
-    demand_q, rows, bend, failed = yield from together(
+    demand_q, rows, curvature_terms, failure_counts = yield from together(
         _demand_q(mpc, stack, products),
         _row_values(mpc, products),
         _curvature_terms(mpc, products),
         _site_checks(mpc, stack, products, price_p),
     )
-    gaps = yield from _complementarity(mpc, stack, rows, bend)
-    windows = _assumed_ranges(stack, products, price_p)
-    return KktResult(demand_p, demand_q, failed, gaps, products, windows)
+    gaps = yield from _complementarity(mpc, stack, rows, curvature_terms)
+    assumed_ranges = _assumed_ranges(stack, products, price_p)
+    return KktResult(demand_p, demand_q, failure_counts, gaps, products, assumed_ranges)
 
 
 def _assumed_ranges(stack: Stack, products: Products, price_p: Shares) -> list[AssumedRange]:
     """Return the products of two secrets that are compared or rounded, by owner."""
     variables, rows = stack.owner_of_variable, stack.owner_of_row
     interval_owners = owners_of([shape.interval_count for shape in stack.shapes])
-    moving = np.unique(stack.times("reactive_rows"))
-    curved = stack.columns("curved")
+    reactive_intervals = np.unique(stack.times("reactive_rows"))
+    quadratic_columns = stack.columns("curved")
     error = _errors(stack, products, price_p)
-    wide = [
+    product_parts = [
         (products.activity, rows),
-        (np.ascontiguousarray(products.moved_q[moving]), interval_owners[moving]),
-        (products.bent.data, variables[curved]),
-        (products.bent_point.data, variables[curved]),
+        (
+            np.ascontiguousarray(products.moved_q[reactive_intervals]),
+            interval_owners[reactive_intervals],
+        ),
+        (products.bent.data, variables[quadratic_columns]),
+        (products.bent_point.data, variables[quadratic_columns]),
     ]
     # The rows' bounds are in range [mpc 7.8], but may not be once they are brought to scale 2**62.
     limits = [(stack.bids[name].data, rows) for name in ("row_lower", "row_upper")]
-    parts = [AssumedRange(*part, PRODUCT_MAX, PRODUCT_GROUP) for part in wide if len(part[1])]
+    parts = [
+        AssumedRange(*part, PRODUCT_MAX, PRODUCT_GROUP) for part in product_parts if len(part[1])
+    ]
     parts += [AssumedRange(*part, POWER_MAX, PRODUCT_GROUP) for part in limits if len(part[1])]
     return [*parts, AssumedRange(error, variables, ERROR_MAX, GROUP_MAX)] if len(error) else parts
 
@@ -142,11 +166,11 @@ def check_assumed_ranges(mpc: Engine, assumptions: Sequence[AssumedRange]) -> St
     A comparison reads only the low bits of a number, so one that is far too large could pass.
     """
     parts: dict[str, BoundedVector] = {}
-    for kind, (values, owners, bound, group) in enumerate(assumptions):
+    for kind, (values, owners, bound, group_size) in enumerate(assumptions):
         for owner in np.unique(owners).tolist():
             owned = np.ascontiguousarray(values[owners == owner])
-            for first in range(0, len(owned), group):
-                piece = np.ascontiguousarray(owned[first : first + group])
+            for first in range(0, len(owned), group_size):
+                piece = np.ascontiguousarray(owned[first : first + group_size])
                 parts[f"{owner} {kind} {first}"] = BoundedVector(piece, [(len(piece), bound)])
     violations = yield from out_of_range(mpc, parts)
     return sorted({int(name.split(" ", 1)[0]) for name in violations})
@@ -161,8 +185,8 @@ def demands(mpc: Mpc, stack: Stack) -> Steps[tuple[Shares, Shares]]:
 
 def round_to_narrow(mpc: Mpc, wide: Shares) -> Steps[Shares]:
     """Round numbers from scale 2**62 to the nearest value at scale 2**32."""
-    half = wide + 2 ** (FACTOR_BITS - 1)
-    truncated = yield from mpc.truncate(half.claim(COMPARED_BOUND), FACTOR_BITS)
+    shifted = wide + 2 ** (FACTOR_BITS - 1)
+    truncated = yield from mpc.truncate(shifted.claim(COMPARED_BOUND), FACTOR_BITS)
     return truncated.claim(NARROW)
 
 
@@ -172,16 +196,16 @@ def _compute_products(mpc: Mpc, stack: Stack, price_q: Shares) -> Steps[Products
     x, point = proofs["x"], proofs["point"]
     entry_columns, entry_rows = stack.columns("columns"), stack.rows("rows")
     reactive_columns = stack.columns("reactive_columns")
-    reactive_times = stack.times("reactive_rows")
-    curved = stack.columns("curved")
+    reactive_intervals = stack.times("reactive_rows")
+    quadratic_columns = stack.columns("curved")
     y = proofs["row_above"] - proofs["row_below"]
     left = [bids["matrix"]] * 2 + [bids["inject_q"]] * 2 + [bids["quadratic"]] * 2
     right = [
         x[entry_columns],
         y[entry_rows],
         x[reactive_columns],
-        price_q[reactive_times],
-        x[curved],
+        price_q[reactive_intervals],
+        x[quadratic_columns],
         point,
     ]
     sizes = [len(part) for part in left]
@@ -193,7 +217,7 @@ def _compute_products(mpc: Mpc, stack: Stack, price_q: Shares) -> Steps[Products
     return Products(
         activity=sum_by_index(parts[0], entry_rows, rows),
         pull=sum_by_index(parts[1], entry_columns, variables),
-        moved_q=sum_by_index(parts[2], reactive_times, total_intervals),
+        moved_q=sum_by_index(parts[2], reactive_intervals, total_intervals),
         pull_q=sum_by_index(parts[3], reactive_columns, variables),
         bent=mpc.wrap(parts[4], bound),
         bent_point=mpc.wrap(parts[5], bound),
@@ -232,13 +256,17 @@ def active_demands(stack: Stack) -> Shares:
 def _demand_q(mpc: Mpc, stack: Stack, products: Products) -> Steps[Shares]:
     """Return the sites' net reactive demands, scale 2**32."""
     load = stack.bids["load_q"]
-    moving = np.unique(stack.times("reactive_rows"))
-    if not len(moving):
+    reactive_intervals = np.unique(stack.times("reactive_rows"))
+    if not len(reactive_intervals):
         return load.claim(NARROW)
-    moved = mpc.wrap(np.ascontiguousarray(products.moved_q[moving]), COMPARED_BOUND // 2)
-    injections = yield from round_to_narrow(mpc, moved)
+    untruncated = mpc.wrap(
+        np.ascontiguousarray(products.moved_q[reactive_intervals]), COMPARED_BOUND // 2
+    )
+    injections = yield from round_to_narrow(mpc, untruncated)
     data = load.data.copy()
-    data[moving] = PRIME_FIELD.subtract(np.ascontiguousarray(data[moving]), injections.data)
+    data[reactive_intervals] = PRIME_FIELD.subtract(
+        np.ascontiguousarray(data[reactive_intervals]), injections.data
+    )
     return mpc.wrap(data, NARROW)
 
 
@@ -251,8 +279,8 @@ def _row_values(mpc: Mpc, products: Products) -> Steps[Shares]:
 
 def _curvature_terms(mpc: Mpc, products: Products) -> Steps[Shares]:
     """Return curvature times the set-points' distance from the linearisation point, scale 2**32."""
-    wide = (products.bent - products.bent_point).claim(COMPARED_BOUND // 2)
-    return (yield from round_to_narrow(mpc, wide)) if len(wide) else wide
+    differences = (products.bent - products.bent_point).claim(COMPARED_BOUND // 2)
+    return (yield from round_to_narrow(mpc, differences)) if len(differences) else differences
 
 
 def _site_checks(mpc: Mpc, stack: Stack, products: Products, price_p: Shares) -> Steps[list[int]]:
@@ -261,21 +289,21 @@ def _site_checks(mpc: Mpc, stack: Stack, products: Products, price_p: Shares) ->
     x = proofs["x"]
     # These checks have no tolerance, because contradictory bounds or negative curvatures would let
     # a site prove anything.
-    narrow = [
+    exact_slacks = [
         x - bids["lower"],
         bids["upper"] - x,
         proofs["above"],
         proofs["below"],
         bids["quadratic"],
     ]
-    curved = stack.columns("curved")
-    narrow_owners = [*[stack.owner_of_variable] * 4, stack.owner_of_variable[curved]]
+    quadratic_columns = stack.columns("curved")
+    exact_owners = [*[stack.owner_of_variable] * 4, stack.owner_of_variable[quadratic_columns]]
     is_equality = np.concatenate([shape.is_equality for shape in stack.shapes])
     inequalities = np.flatnonzero(~is_equality)
     if len(inequalities):
-        narrow += [proofs["row_above"][inequalities], proofs["row_below"][inequalities]]
-        narrow_owners += [stack.owner_of_row[inequalities]] * 2
-    bounds = Slack(concatenate(narrow).claim(NARROW), narrow_owners)
+        exact_slacks += [proofs["row_above"][inequalities], proofs["row_below"][inequalities]]
+        exact_owners += [stack.owner_of_row[inequalities]] * 2
+    bounds = Slack(concatenate(exact_slacks).claim(NARROW), exact_owners)
     rows = row_slacks(mpc, stack, products.activity)
     return (
         yield from count_violations(
@@ -319,8 +347,8 @@ def _dual_slacks(mpc: Mpc, stack: Stack, products: Products, price_p: Shares) ->
     """
     error = mpc.wrap(_errors(stack, products, price_p), 2 * GROUP_MAX * ERROR_MAX)
     tolerance = to_fixed_point(DUAL_MAX, POWER_BITS + FACTOR_BITS)
-    both = concatenate([tolerance + error, tolerance - error])
-    return Slack(both, [stack.owner_of_variable] * 2, tolerance.bit_length() - FINE_BITS)
+    two_sided = concatenate([tolerance + error, tolerance - error])
+    return Slack(two_sided, [stack.owner_of_variable] * 2, tolerance.bit_length() - FINE_BITS)
 
 
 def _errors(stack: Stack, products: Products, price_p: Shares) -> Words:
@@ -333,8 +361,10 @@ def row_slacks(mpc: Mpc, stack: Stack, activity: Words) -> Slack:
     """Return the slacks of the sites' own constraints, at scale 2**62."""
     subtract = PRIME_FIELD.subtract
     parts, owners = [activity[:0]], []
-    for has, bound, sign in (("has_lower", "row_lower", 1), ("has_upper", "row_upper", -1)):
-        present = np.flatnonzero(np.concatenate([getattr(s, has) for s in stack.shapes]))
+    for mask_name, bound, sign in (("has_lower", "row_lower", 1), ("has_upper", "row_upper", -1)):
+        present = np.flatnonzero(
+            np.concatenate([getattr(shape, mask_name) for shape in stack.shapes])
+        )
         if not len(present):
             continue
         value = np.ascontiguousarray(activity[present])
@@ -354,9 +384,11 @@ def _reduced_costs(stack: Stack, products: Products, price_p: Shares) -> Words:
     """Return the reduced costs of all variables at the proofs' points, scale 2**62."""
     add, subtract = PRIME_FIELD.add, PRIME_FIELD.subtract
     reduced = _widen(stack.bids["linear"].data)
-    curved = stack.columns("curved")
-    if len(curved):
-        reduced[curved] = add(np.ascontiguousarray(reduced[curved]), products.bent_point.data)
+    quadratic_columns = stack.columns("curved")
+    if len(quadratic_columns):
+        reduced[quadratic_columns] = add(
+            np.ascontiguousarray(reduced[quadratic_columns]), products.bent_point.data
+        )
     revenues, offset = [], 0
     for shape in stack.shapes:
         intervals, variables, signs = shape.active_entries
@@ -384,13 +416,13 @@ def _complementarity(mpc: Mpc, stack: Stack, rows: Shares, bend: Shares) -> Step
             left.append(multiplier[present])
             right.append(slack[present])
             owners.append(stack.owner_of_row[present])
-    curved = stack.columns("curved")
-    if len(curved):
+    quadratic_columns = stack.columns("curved")
+    if len(quadratic_columns):
         left.append(bend)
-        right.append(x[curved] - proofs["point"])
-        owners.append(stack.owner_of_variable[curved])
-    double = [2] * (len(left) - bool(len(curved))) + [1] * bool(len(curved))
-    scaled = [part * factor for part, factor in zip(left, double, strict=True)]
+        right.append(x[quadratic_columns] - proofs["point"])
+        owners.append(stack.owner_of_variable[quadratic_columns])
+    weights = [2] * (len(left) - bool(len(quadratic_columns))) + [1] * bool(len(quadratic_columns))
+    scaled = [part * factor for part, factor in zip(left, weights, strict=True)]
     return (yield from sum_products(mpc, scaled, right, owners, len(stack.shapes)))
 
 
@@ -430,12 +462,12 @@ def device_costs(mpc: Mpc, stack: Stack, bent: Shares) -> Steps[Shares]:
     x = stack.proofs["x"]
     left, right = [stack.bids["linear"] * 2], [x]
     owners = [stack.owner_of_variable]
-    curved = stack.columns("curved")
-    if len(curved):
-        bend = yield from round_to_narrow(mpc, bent.claim(COMPARED_BOUND // 2))
-        left.append(bend)
-        right.append(x[curved])
-        owners.append(stack.owner_of_variable[curved])
+    quadratic_columns = stack.columns("curved")
+    if len(quadratic_columns):
+        curvature_terms = yield from round_to_narrow(mpc, bent.claim(COMPARED_BOUND // 2))
+        left.append(curvature_terms)
+        right.append(x[quadratic_columns])
+        owners.append(stack.owner_of_variable[quadratic_columns])
     costs = yield from sum_products(mpc, left, right, owners, len(stack.shapes))
     return _with_fallbacks(mpc, stack, costs)
 

@@ -6,6 +6,9 @@ the effect of the losses on a voltage or a branch flow, and the limit is tighten
 limits are unchanged; if the next plan violates one of them, the day is planned again. The voltages
 themselves are never opened, because those of a bus and its neighbours would reveal that site's
 demand.
+
+The revealed differences are keyed by the kind of violation: ``low`` (undervoltage), ``high``
+(overvoltage) and ``over`` (overload).
 """
 
 import math
@@ -28,7 +31,7 @@ ROUNDING_ERROR: Final = 2.0 ** -(SHOWN_BITS + 1)
 """The largest amount by which a difference may have been rounded down."""
 
 OVER_MAX: Final = 0.75
-"""A rating is halved at most."""
+"""Cap on the difference of a squared loading, so that a rating is halved at most."""
 
 Locations = Sequence[Sequence[float]]
 """Entries of a bus, an interval and the values there."""
@@ -65,7 +68,7 @@ def narrowed(
     zeros = np.zeros((len(tree), interval_count))
     before = limits.by_interval(interval_count).correction or Correction(zeros, zeros, zeros)
     parts = [part.copy() for part in before]
-    slack = tree.slack_voltage_pu * tree.slack_voltage_pu
+    squared_slack_voltage = tree.slack_voltage_pu * tree.slack_voltage_pu
     planned = (limits.squared_min, limits.squared_max)
     for side, (name, sign) in enumerate((("low", 1.0), ("high", -1.0))):
         by_bus, planned_limit = voltage_limits[side], planned[side]
@@ -74,8 +77,10 @@ def narrowed(
         for bus, interval, difference in shown.get(name, ()):
             location, limit = (int(bus), int(interval)), float(by_bus[int(bus)])
             margin = 2.0 * limit * STEP_PU - sign * (planned_limit - limit * limit)
-            drop = np.array(slack - (planned_limit + sign * before[side][location]))
-            error = float(extrapolate_error(np.array(difference), drop, slack - limit * limit))
+            drop = np.array(squared_slack_voltage - (planned_limit + sign * before[side][location]))
+            error = float(
+                extrapolate_error(np.array(difference), drop, squared_slack_voltage - limit * limit)
+            )
             parts[side][location] = max(
                 parts[side][location], sign * error + ROUNDING_ERROR + margin
             )

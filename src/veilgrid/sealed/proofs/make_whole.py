@@ -9,6 +9,10 @@ candidates for a digit at once.
 Comparisons are correct only for numbers in range, and a site can bid so that its gain is arbitrary.
 A site that would gain or lose more than 2,048 price units is therefore settled at marginal prices
 only.
+
+A site's *stand-alone cost* is what it would pay if it traded alone at the substation's tariff. A
+*price unit* is the highest tariff, rounded up to a power of two. A value at *scale* ``2**k`` is a
+fixed-point integer with ``k`` fractional bits.
 """
 
 from dataclasses import dataclass
@@ -51,7 +55,7 @@ class Payments:
 
     Attributes
     ----------
-    payments : (site,), on shares, steps of ``2**-28`` price units
+    payments : (site,), on shares, scale 2**65
         The payment of each site. The substation receives their balance.
     worse_off
         The number of sites that pay more than alone, which is zero unless the community does.
@@ -80,10 +84,10 @@ def settle(
         [standalone_costs - device_costs - paid, paid.claim(GAIN_MAX).sum() - exchange]
     )
     owners = np.arange(count + 1, dtype=np.int64)
-    outside = yield from check_assumed_ranges(
+    out_of_range = yield from check_assumed_ranges(
         mpc, [AssumedRange(amounts.data, owners, GAIN_MAX, 1)]
     )
-    amounts = amounts.claim(2 * GAIN_MAX) * [int(k not in outside) for k in range(count + 1)]
+    amounts = amounts.claim(2 * GAIN_MAX) * [int(k not in out_of_range) for k in range(count + 1)]
     return (yield from apply_make_whole(mpc, paid, amounts[:count], amounts[count:]))
 
 
@@ -100,31 +104,31 @@ def apply_make_whole(mpc: Mpc, paid: Shares, gains: Shares, rent: Shares) -> Ste
         The congestion rent.
     """
     count = len(paid)
-    wide = concatenate([gains, rent]) + 2 ** (SHIFT - 1)
-    amounts = yield from mpc.truncate(wide.claim(2 * GAIN_MAX), SHIFT)
+    untruncated = concatenate([gains, rent]) + 2 ** (SHIFT - 1)
+    amounts = yield from mpc.truncate(untruncated.claim(2 * GAIN_MAX), SHIFT)
     gains, rent = amounts[:count].claim(AMOUNT_MAX), amounts[count:].claim(AMOUNT_MAX)
     signs = yield from mpc.is_negative(gains)
-    lost = -(yield from mpc.multiply(signs, gains)).claim(AMOUNT_MAX)
-    won = (gains + lost).claim(AMOUNT_MAX)
-    all_won, all_lost = won.sum().claim(TOTAL_MAX), lost.sum().claim(TOTAL_MAX)
-    missing = concatenate([all_lost - rent, all_lost - rent - all_won]).claim(TOTAL_MAX)
-    below = yield from mpc.where_negative(missing, missing)
-    missing = missing - below
-    uncovered = missing[1:]
-    parts = concatenate([missing[:1] - uncovered, all_lost - uncovered]).claim(TOTAL_MAX)
-    ratios, losers = yield from together(
-        proportions(mpc, parts, concatenate([all_won, all_lost])),
+    losses = -(yield from mpc.multiply(signs, gains)).claim(AMOUNT_MAX)
+    positive_gains = (gains + losses).claim(AMOUNT_MAX)
+    total_gain, total_loss = positive_gains.sum().claim(TOTAL_MAX), losses.sum().claim(TOTAL_MAX)
+    shortfalls = concatenate([total_loss - rent, total_loss - rent - total_gain]).claim(TOTAL_MAX)
+    negative_parts = yield from mpc.where_negative(shortfalls, shortfalls)
+    shortfalls = shortfalls - negative_parts
+    uncovered = shortfalls[1:]
+    numerators = concatenate([shortfalls[:1] - uncovered, total_loss - uncovered]).claim(TOTAL_MAX)
+    ratios, worse_off_count = yield from together(
+        proportions(mpc, numerators, concatenate([total_gain, total_loss])),
         _count_losers(mpc, uncovered, signs.sum()),
     )
     factors = concatenate([ratios[:1].repeat(count), ratios[1:].repeat(count)])
-    transfers = yield from mpc.multiply(concatenate([won, lost]), factors)
+    transfers = yield from mpc.multiply(concatenate([positive_gains, losses]), factors)
     # Round up: a site that gains pays the last unit, and one that lost does not receive it.
     net = (transfers[:count] - transfers[count:]).claim(AMOUNT_MAX << RATIO_BITS) + (
         2**RATIO_BITS - 1
     )
     adjustment = yield from mpc.truncate(net.claim(AMOUNT_MAX << RATIO_BITS), RATIO_BITS)
     rescaled = (adjustment.claim(AMOUNT_MAX) * 2**SHIFT).data
-    return Payments(mpc.wrap(PRIME_FIELD.add(paid.data, rescaled), BOUND_MAX), losers)
+    return Payments(mpc.wrap(PRIME_FIELD.add(paid.data, rescaled), BOUND_MAX), worse_off_count)
 
 
 def _count_losers(mpc: Mpc, uncovered: Shares, count: Shares) -> Steps[int]:
@@ -135,10 +139,10 @@ def _count_losers(mpc: Mpc, uncovered: Shares, count: Shares) -> Steps[int]:
 
 
 def proportions(mpc: Mpc, parts: Shares, wholes: Shares) -> Steps[Shares]:
-    """Return each part's share in its whole, in steps of ``2**-36`` rounded down.
+    """Return each numerator over its denominator, rounded down to a multiple of ``2**-36``.
 
-    Parts are between zero and their wholes. Where a whole is zero the result is any number up to a
-    little more than one, and where a part is below zero it is zero.
+    Numerators are between zero and their denominators. Where a denominator is zero the result is
+    any number up to a little more than one, and where a numerator is negative it is zero.
     """
     base, count = 2**DIGIT_BITS, len(parts)
     candidates = encode_words(np.tile(np.arange(1, base + 1, dtype=np.int64), count))

@@ -4,6 +4,13 @@ For any prices and multipliers, the duality gap ``cost - bound`` is the sum of e
 complementarity gap and the network's gap (:mod:`veilgrid.coordination.optimality_gap`). Each term
 is a shared number. Signs and sums are checked by secure comparisons, and only the verdicts, the
 cost and the gap are revealed.
+
+A site's *bid* is its secret-shared optimisation problem, to which it commits at gate closure. A
+site's *proof* is its plan with the Lagrange multipliers that show it to be optimal. The *network
+step* is the ADMM update that projects the sites' states onto the network's limits and yields the
+prices. The *exchange* is the power that is imported or exported at the substation. A *price unit*
+is the highest tariff, rounded up to a power of two. A value at *scale* ``2**k`` is a fixed-point
+integer with ``k`` fractional bits.
 """
 
 from dataclasses import dataclass
@@ -53,12 +60,12 @@ class SealedCertificate:
     failed : (site,)
         The number of checks that each site failed, which is zero for an honest site.
     exceeded
-        Exceeded network rows, (row, interval).
+        The violated network constraints, as (row of the constraint matrix, interval).
     cost, gap : price units
         The cost of the plan, and its distance from the lower bound that its prices prove.
     payments, own_costs, costs_alone, gaps : (site,), on shares, scale 2**65
-        The values of each site at marginal prices. A site's gap is what its optimal response would
-        save it.
+        Each site's payment at marginal prices, device cost, stand-alone cost and gap. A site's gap
+        is what its optimal response would save it.
     exchanged : one element, on shares, scale 2**65
         The cost of the exchange with the upstream grid.
     """
@@ -91,51 +98,54 @@ def certify(
     params
         The public parameters; their safety margin to the limits is ignored.
     stack
-        All sites' bids and proofs, one site a bus.
+        All sites' bids and proofs, with one site per bus.
     buses : (site,)
         Where each site is connected.
     step
         The network step whose prices were agreed.
     """
-    wide = [step.prices(buses)]
+    unrounded = [step.prices(buses)]
     if not params.limits.are_absent:
-        wide.append(step.prices(buses, is_reactive=True))
-    prices = yield from round_to_narrow(mpc, concatenate(wide))
-    count = len(wide[0])
-    price_p, price_q = prices[:count], prices[count:] if wide[1:] else mpc.constant([0] * count)
-    kkt, alone = yield from together(
+        unrounded.append(step.prices(buses, is_reactive=True))
+    prices = yield from round_to_narrow(mpc, concatenate(unrounded))
+    count = len(unrounded[0])
+    price_p, price_q = (
+        prices[:count],
+        prices[count:] if unrounded[1:] else mpc.constant([0] * count),
+    )
+    kkt, standalone = yield from together(
         check_kkt(mpc, stack, price_p, price_q), check_standalone(mpc, params, stack)
     )
-    demand_p, demand_q, failed, gaps = kkt[:4]
+    demand_p, demand_q, failure_counts, gaps = kkt[:4]
     by_bus_p, by_bus_q = (
         order_by_bus(mpc, params, buses, demand) for demand in (demand_p, demand_q)
     )
-    paid, site_costs, exceeded, exchanged = yield from together(
+    site_payments, site_costs, exceeded, shared_exchange_cost = yield from together(
         payments(mpc, stack, price_p, price_q, demand_p, demand_q),
         device_costs(mpc, stack, kkt.products.bent),
         limit_checks(mpc, params, by_bus_p, by_bus_q, ROWS_MAX),
         _exchange_cost(mpc, params, by_bus_p),
     )
-    totals = yield from _totals(mpc, step, exchanged, gaps, paid, site_costs)
+    totals = yield from _totals(mpc, step, shared_exchange_cost, gaps, site_payments, site_costs)
     cost, gap, exchange, rent = totals
     return SealedCertificate(
         failed=tuple(
-            kkt_count + alone_count
-            for kkt_count, alone_count in zip(failed, alone.failed, strict=True)
+            kkt_count + standalone_count
+            for kkt_count, standalone_count in zip(failure_counts, standalone.failed, strict=True)
         ),
         exceeded=tuple(exceeded),
         cost=cost,
         gap=gap,
         rent=rent,
         exchange_cost=exchange,
-        payments=paid,
+        payments=site_payments,
         own_costs=site_costs,
-        costs_alone=alone.costs,
-        exchanged=exchanged,
+        costs_alone=standalone.costs,
+        exchanged=shared_exchange_cost,
         gaps=gaps,
         demand_p=by_bus_p,
         demand_q=by_bus_q,
-        assumed_ranges=[*kkt.assumed_ranges, *alone.assumed_ranges],
+        assumed_ranges=[*kkt.assumed_ranges, *standalone.assumed_ranges],
     )
 
 
@@ -148,10 +158,10 @@ def order_by_bus(mpc: Mpc, params: Register, buses: Integers, demand: Shares) ->
 
 def _exchange_cost(mpc: Mpc, params: Register, demand_p: Shares) -> Steps[Shares]:
     """Return the cost of the exchange with the upstream grid, at scale 2**65."""
-    wide = demand_p.data.reshape(params.bus_count, params.interval_count, 2)
-    total = wide[0]
+    by_bus = demand_p.data.reshape(params.bus_count, params.interval_count, 2)
+    total = by_bus[0]
     for bus in range(1, params.bus_count):
-        total = PRIME_FIELD.add(np.ascontiguousarray(total), np.ascontiguousarray(wide[bus]))
+        total = PRIME_FIELD.add(np.ascontiguousarray(total), np.ascontiguousarray(by_bus[bus]))
     exports = yield from reveal_negative(mpc, [total])
     tariff = np.where(np.array(exports) == 1, params.sell, params.buy) / params.unit
     weights = encode_words(np.rint(2.0 * tariff * 2.0**POWER_BITS).astype(np.int64))

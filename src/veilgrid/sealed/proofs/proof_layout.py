@@ -1,4 +1,12 @@
-"""The layout of the concatenated bids and proofs of all sites [sealed 5]."""
+"""The layout of the concatenated bids and proofs of all sites [sealed 5].
+
+A site's *bid* is its secret-shared optimisation problem, to which it commits at gate closure. A
+site's *proof* is its plan with the Lagrange multipliers that show it to be optimal. A site's
+*shape* is the public structure of its problem: its dimensions and sparsity pattern. A site's
+*fallback* is its uncoordinated schedule, which it follows if it is excluded. A *row* is one of a
+site's own linear constraints, and ``row_above`` and ``row_below`` are the multipliers of the rows'
+lower and upper bounds.
+"""
 
 from collections.abc import Sequence
 from dataclasses import dataclass
@@ -14,7 +22,15 @@ from veilgrid.mpc.field.fields import Words
 
 @dataclass(frozen=True)
 class Stack:
-    """The concatenated bids and proofs of all sites, with the public position of each part."""
+    """The concatenated bids and proofs of all sites, with the public position of each part.
+
+    Attributes
+    ----------
+    proofs, bids
+        By the name of a part, the shares of that part of all sites.
+    owner_of_variable, owner_of_row
+        The index of the site to which each variable and each row belongs.
+    """
 
     shapes: tuple[Shape, ...]
     proofs: dict[str, Shares]
@@ -43,15 +59,15 @@ class Stack:
         used_proofs = [proof if proof is not None else bids[0][:0] for proof in proofs]
         bids_by_part = _join_parts([shape.bid_parts for shape in used_shapes], used_bids)
         proofs_by_part = _join_parts([shape.proof_parts for shape in used_shapes], used_proofs)
-        equal, lower, upper = (
+        is_equality, has_lower, has_upper = (
             np.concatenate([getattr(shape, name) for shape in used_shapes])
             for name in ("is_equality", "has_lower", "has_upper")
         )
         row_lower, row_upper = bids_by_part["row_lower"], bids_by_part["row_upper"]
-        bids_by_part["row_upper"] = _where(equal, row_lower.data, row_upper)
-        for name, has in (("row_above", lower), ("row_below", upper)):
+        bids_by_part["row_upper"] = _where(is_equality, row_lower.data, row_upper)
+        for name, has_bound in (("row_above", has_lower), ("row_below", has_upper)):
             part = proofs_by_part[name]
-            proofs_by_part[name] = _where(~has, np.zeros_like(part.data), part)
+            proofs_by_part[name] = _where(~has_bound, np.zeros_like(part.data), part)
         return cls(
             shapes=tuple(used_shapes),
             bids=bids_by_part,
@@ -61,15 +77,15 @@ class Stack:
         )
 
     def columns(self, attribute: str) -> Integers:
-        """Return indices into the joined variables."""
+        """Convert an index attribute of all shapes to indices into the concatenated variables."""
         return self._global_indices(attribute, [shape.variable_count for shape in self.shapes])
 
     def rows(self, attribute: str) -> Integers:
-        """Return indices into the joined rows."""
+        """Convert an index attribute of all shapes to indices into the concatenated rows."""
         return self._global_indices(attribute, [shape.row_count for shape in self.shapes])
 
     def times(self, attribute: str) -> Integers:
-        """Return indices into the joined intervals."""
+        """Convert an index attribute of all shapes to indices into the concatenated intervals."""
         return self._global_indices(attribute, [shape.interval_count for shape in self.shapes])
 
     def _global_indices(self, attribute: str, counts: Sequence[int]) -> Integers:
@@ -84,9 +100,9 @@ class Stack:
 def _fallback_bid(shape: Shape, bid: Shares) -> Shares:
     """Return the bid of a site that takes its fallback as its load."""
     interval_count = shape.interval_count
-    fallback, cost = bid[2 * interval_count : 4 * interval_count], 4 * interval_count
+    fallback, cost_index = bid[2 * interval_count : 4 * interval_count], 4 * interval_count
     # A site without devices has no device costs.
-    fallback_cost = bid[cost : cost + 1] * int(shape.variable_count > 0)
+    fallback_cost = bid[cost_index : cost_index + 1] * int(shape.variable_count > 0)
     return concatenate([fallback, fallback, fallback_cost])
 
 
@@ -108,5 +124,5 @@ def _join_parts(layouts: Sequence[dict[str, int]], vectors: Sequence[Shares]) ->
         for name, length in layout.items():
             pieces[name].append(vector[start : start + length])
             start += length
-        invariant(start == len(vector), "a vector has the length of its parts")
+        invariant(start == len(vector), "a vector is as long as its parts together")
     return {name: concatenate(parts) for name, parts in pieces.items()}

@@ -1,7 +1,13 @@
 """Compare what the sites reported in the last iteration with what they prove [sealed 6.3].
 
-The coordination ends on reported demands, device costs and site gaps. The certificate recomputes
+ADMM stops on the basis of reported demands, device costs and site gaps. The certificate recomputes
 each of them from the committed bids, and every comparison concerns one site alone.
+
+A site's *bid* is its secret-shared optimisation problem, to which it commits at gate closure. A
+*site gap* is a site's part of the optimality gap: what its best response to the prices would save
+it. The *certificate* is the final check that the plan is feasible and optimal. A *price unit* is
+the highest tariff, rounded up to a power of two. A value at *scale* ``2**k`` is a fixed-point
+integer with ``k`` fractional bits.
 """
 
 from collections.abc import Mapping, Sequence
@@ -48,8 +54,8 @@ def random_combinations(mpc: Engine, vectors: Sequence[Shares]) -> Steps[Shares]
     """Return :data:`COMBINATIONS` random combinations of each of some equally long vectors."""
     seed = yield from mpc.coin()
     count = COMBINATIONS * len(vectors[0])
-    words = Stream(seed.to_bytes(16, "little"), b"claims").words((count + 3) // 4)
-    weights = words.view(np.uint16)[:count].astype(np.int64).reshape(COMBINATIONS, -1)
+    random_bits = Stream(seed.to_bytes(16, "little"), b"claims").words((count + 3) // 4)
+    weights = random_bits.view(np.uint16)[:count].astype(np.int64).reshape(COMBINATIONS, -1)
     sums = concatenate(public_matrix(weights, vector.claim(1)) for vector in vectors)
     return sums.claim(COMPARED_BOUND)  # Callers compare these as numbers of any size.
 
@@ -71,31 +77,31 @@ def find_false_reports(
     certificate
         The certificate; its sites are all buses in order.
     answers
-        By bus, the last answer, which begins with the demands and the device cost.
+        By bus, the last subproblem solution, which begins with the demands and the device cost.
     site_gaps
         By bus, the optimality gap that the site reported; empty if none was requested.
     interval_count
         Number of intervals.
     allowed : price units
-        The gap at which the coordination ends.
+        The gap at which ADMM stops.
     """
     if not answers:
         return []
     differences = []
-    for bus, answer in answers.items():
+    for bus, solution in answers.items():
         span = slice(bus * interval_count, (bus + 1) * interval_count)
         proved = concatenate([certificate.demand_p[span], certificate.demand_q[span]])
-        differences.append(proved - answer[: 2 * interval_count])
+        differences.append(proved - solution[: 2 * interval_count])
     sums = yield from random_combinations(mpc, differences)
     rescale = 2 ** (COST_BITS + 1 - AMOUNT_BITS)
     demand_tolerance = mpc.constant([DEMAND_TOLERANCE << WEIGHT_BITS])
     cost_tolerance = mpc.constant([amount_tolerance(allowed, len(answers), interval_count)])
     slacks, owners = [], []
-    for index, (bus, answer) in enumerate(answers.items()):
+    for index, (bus, solution) in enumerate(answers.items()):
         demand = sums[index * COMBINATIONS : (index + 1) * COMBINATIONS]
         pairs = [
             (demand_tolerance, demand),
-            (cost_tolerance, answer[2 * interval_count] * rescale - certificate.own_costs[bus]),
+            (cost_tolerance, solution[2 * interval_count] * rescale - certificate.own_costs[bus]),
         ]
         if bus in site_gaps:
             pairs.append((cost_tolerance, site_gaps[bus][0] * rescale - certificate.gaps[bus]))

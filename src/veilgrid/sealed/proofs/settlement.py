@@ -1,4 +1,20 @@
-"""The last task of a sealed day: the optimality certificate and the payments [sealed 6]."""
+"""The last task of a sealed day: the optimality certificate and the payments [sealed 6].
+
+In the `sealed` scheme, sites secret-share their data among computing parties, which plan a day by
+ADMM under MPC. A site's *bid* is its secret-shared optimisation problem, to which it commits at
+gate closure. A site's *proof* is its plan with the Lagrange multipliers that show it to be optimal.
+A site's *shape* is the public structure of its problem: its dimensions and sparsity pattern. A
+site's *fallback* is its uncoordinated schedule, which it follows if it is excluded. A *site gap* is
+a site's part of the optimality gap: what its best response to the prices would save it. The
+*settlement agent* collects and pays out the sites' payments. A *price unit* is the highest tariff,
+rounded up to a power of two.
+
+The keys of the result are part of the protocol. ``failed`` counts each site's failed checks,
+``unlike`` lists the sites whose reports differ from their proofs, and ``is_close`` says whether the
+plan meets the limits and the allowed gap. ``electrical`` is the result of the AC power flow; it
+holds the model errors under ``shown`` if the day will be planned again. ``worse_off`` counts the
+sites that pay more than they would alone.
+"""
 
 from collections.abc import Collection, Sequence
 from dataclasses import dataclass
@@ -71,39 +87,39 @@ def certificate_program(
     pads: Pads,
 ) -> Steps[dict[str, Any]]:
     """Check the day against the bids; output each payment to its site and the settlement agent."""
-    proved = yield from accept_inputs(mpc, proofs, PRICE_MAX)
-    answers, site_gaps = (
+    proof_inputs = yield from accept_inputs(mpc, proofs, PRICE_MAX)
+    solutions, site_gaps = (
         _shared_inputs(mpc, mailbox) for mailbox in (reported.answers, reported.site_gaps)
     )
     interval_count = params.interval_count
-    runs = {bus: shapes[bus].proof_runs for bus in proved.vectors}
-    claimed = [(2 * interval_count, POWER_MAX), (1, CLAIM_MAX)]
-    reports = {"answer": (leading_elements(answers, 2 * interval_count + 1), claimed)}
+    segments = {bus: shapes[bus].proof_runs for bus in proof_inputs.vectors}
+    report_segments = [(2 * interval_count, POWER_MAX), (1, CLAIM_MAX)]
+    reports = {"answer": (leading_elements(solutions, 2 * interval_count + 1), report_segments)}
     reports["site_gap"] = (site_gaps, [(1, CLAIM_MAX)])
-    proved = yield from check_ranges(mpc, proved, runs, reports)
-    if proved.flags:
-        return proved.failure_result
+    proof_inputs = yield from check_ranges(mpc, proof_inputs, segments, reports)
+    if proof_inputs.flags:
+        return proof_inputs.failure_result
     step = priced.step(mpc)
     buses = range(params.bus_count)
     site_bids = committed_bids_of(mpc, shapes, bids, reported.absent)
-    stack = Stack.of(shapes, site_bids, [proved.vectors.get(bus) for bus in buses])
+    stack = Stack.of(shapes, site_bids, [proof_inputs.vectors.get(bus) for bus in buses])
     # The stack holds copies, and the next step needs the most memory of the day.
-    del site_bids, proved
+    del site_bids, proof_inputs
     certificate = yield from certify(
         mpc, params, stack, np.arange(len(buses), dtype=np.int64), step
     )
-    allowed = reported.allowed
+    allowed_gap = reported.allowed
     plan = certificate.demand_p, certificate.demand_q
-    outside, false_reports, locations = yield from together(
+    out_of_range, false_reports, locations = yield from together(
         check_assumed_ranges(mpc, certificate.assumed_ranges),
-        find_false_reports(mpc, certificate, answers, site_gaps, interval_count, allowed),
+        find_false_reports(mpc, certificate, solutions, site_gaps, interval_count, allowed_gap),
         find_out_of_reach(mpc, params, *plan),
     )
-    failed = [count + (bus in outside) for bus, count in enumerate(certificate.failed)]
+    failed = [count + (bus in out_of_range) for bus, count in enumerate(certificate.failed)]
     result: dict[str, Any] = {
         "failed": failed,
         "unlike": false_reports,
-        "is_close": certificate.gap <= GAP_FACTOR * allowed and not certificate.exceeded,
+        "is_close": certificate.gap <= GAP_FACTOR * allowed_gap and not certificate.exceeded,
         "exceeded": [list(location) for location in certificate.exceeded],
         "cost": certificate.cost * params.unit,
         "gap": certificate.gap * params.unit,
@@ -137,18 +153,24 @@ def _settle(
 ) -> Steps[dict[str, Any]]:
     """Run the AC power flow on the proved demands, unless it must fail, and output payments."""
     demand_p, demand_q, *amounts = proved
-    electrical = result["electrical"]
-    if electrical:
-        paid = yield from settle(mpc, *amounts)
+    power_flow_result = result["electrical"]
+    if power_flow_result:
+        final_payments = yield from settle(mpc, *amounts)
     else:
-        checked = electrical_check(mpc, params, demand_p, demand_q, is_shown=may_replan)
-        electrical, paid = yield from together(checked, settle(mpc, *amounts))
+        power_flow_check = electrical_check(mpc, params, demand_p, demand_q, is_shown=may_replan)
+        power_flow_result, final_payments = yield from together(
+            power_flow_check, settle(mpc, *amounts)
+        )
     outputs: dict[int, Words] = {}
-    if "shown" not in electrical:  # No payments for a plan that will be replaced.
+    if "shown" not in power_flow_result:  # No payments for a plan that will be replaced.
         outputs = {
-            bus: concatenate([paid.payments[bus], amounts[1][bus]]).data
+            bus: concatenate([final_payments.payments[bus], amounts[1][bus]]).data
             for bus in pads.buses_of(range(params.bus_count))
         }
-        outputs[AGENT] = paid.payments.data
+        outputs[AGENT] = final_payments.payments.data
     _, masked = yield from pads.open(mpc, PRIME_FIELD.zeros(0), outputs)
-    return result | {"worse_off": paid.worse_off, "electrical": electrical, PRIVATE_OUTPUTS: masked}
+    return result | {
+        "worse_off": final_payments.worse_off,
+        "electrical": power_flow_result,
+        PRIVATE_OUTPUTS: masked,
+    }

@@ -2,8 +2,19 @@
 
 In an iteration a site minimises ``cost + price d + penalty (d - target)^2 / 2``. The minimiser is
 its cheapest plan at the *marginal price* ``price + penalty (d - target)``, so the KKT check of the
-certificate proves it. Everything else that the site shared is linear in this plan and in its past.
-:mod:`veilgrid.sealed.anderson` defines the terms *point* and *image*.
+certificate proves it. Everything else that the site shared is linear in this plan and in its
+history. Here ``d`` is its demand, and ``target`` the demand towards which ADMM pulls it.
+
+A site's *bid* is its secret-shared optimisation problem, to which it commits at gate closure. A
+site's *proof* is its plan with the Lagrange multipliers that show it to be optimal. A site's
+*state* is its ADMM iterate: its demand plus its price divided by its penalty. An iteration maps its
+*start state* to an *updated state* by one ADMM update without acceleration; their difference is the
+*residual*. A *mixing* is a step of Anderson acceleration, which combines past updated states. The
+*network step* is the ADMM update that projects the sites' states onto the network's limits and
+yields the prices. A *site gap* is a site's part of the optimality gap: what its best response to
+the prices would save it. A *price unit* is the highest tariff, rounded up to a power of two. A
+value at *scale* ``2**k`` is a fixed-point integer with ``k`` fractional bits. In array shapes, the
+axis *part* is active, then reactive power.
 """
 
 from collections.abc import Mapping, Sequence
@@ -69,11 +80,11 @@ class CheckedIteration:
     number
         The iteration.
     priced
-        The network step before it, whose prices the sites answered.
+        The network step before it, to whose prices the sites responded.
     register
-        The public parameters with the penalties under which they answered.
+        The public parameters with the penalties under which they responded.
     origin
-        The mixture that its point must equal; ``None`` if the point is itself an image.
+        The mixing that its start state must equal; ``None`` if that is itself an updated state.
     has_image
         False if the sites undid a mixing instead of sharing their update.
     """
@@ -92,7 +103,7 @@ class Challenge:
     Attributes
     ----------
     allowed : price units
-        The gap at which the coordination ends.
+        The gap at which ADMM stops.
     """
 
     check: SpotCheck
@@ -120,72 +131,92 @@ class _Relation(NamedTuple):
 def challenge_program(
     mpc: Engine, shapes: Sequence[Shape], bids: Mailbox, proofs: Mailbox, challenge: Challenge
 ) -> Steps[dict[str, Any]]:
-    """Reveal which sites fail the spot check.
+    """Reveal which sites fail the spot check; the result lists them under the key ``strange``.
 
     Only the earliest iteration with a failure counts: a deviation can lead to prices so extreme
     that the solvers of honest sites miss the tolerances afterwards.
     """
-    proved = yield from accept_inputs(mpc, proofs, PRICE_MAX)
-    if proved.flags:
-        return proved.failure_result
-    past, buses, count = PastStates(mpc, challenge.sent), challenge.sent.buses, len(proved.vectors)
+    proof_inputs = yield from accept_inputs(mpc, proofs, PRICE_MAX)
+    if proof_inputs.flags:
+        return proof_inputs.failure_result
+    past, buses, site_count = (
+        PastStates(mpc, challenge.sent),
+        challenge.sent.buses,
+        len(proof_inputs.vectors),
+    )
     checked = challenge.by_proof
-    runs = {bus: shapes[bus].proof_runs * len(checked) for bus in buses}
-    proved = yield from check_ranges(mpc, proved, runs, _shared_by_site(past, challenge))
-    if proved.flags:
-        return proved.failure_result
-    lengths = {bus: len(proved.vectors[bus]) // len(checked) for bus in buses}
+    segments = {bus: shapes[bus].proof_runs * len(checked) for bus in buses}
+    proof_inputs = yield from check_ranges(
+        mpc, proof_inputs, segments, _shared_by_site(past, challenge)
+    )
+    if proof_inputs.flags:
+        return proof_inputs.failure_result
+    lengths = {bus: len(proof_inputs.vectors[bus]) // len(checked) for bus in buses}
     stack = Stack.of(
         [shapes[bus] for bus in buses] * len(checked),
         [vector(mpc, bids, client_of(bus, BID), PRICE_MAX) for bus in buses] * len(checked),
         [
-            proved.vectors[bus][proof * lengths[bus] : (proof + 1) * lengths[bus]]
+            proof_inputs.vectors[bus][proof * lengths[bus] : (proof + 1) * lengths[bus]]
             for proof in range(len(checked))
             for bus in buses
         ],
     )
-    planned = _by_proof(concatenate((yield from demands(mpc, stack))), len(checked))
-    offered, marginal = yield from _prices(mpc, past, challenge, planned)
+    planned_demands = _by_proof(concatenate((yield from demands(mpc, stack))), len(checked))
+    given_prices, marginal = yield from _prices(mpc, past, challenge, planned_demands)
     half = len(marginal[0]) // 2
     price_p, price_q = (
         concatenate(prices[at : at + half] for prices in marginal) for at in (0, half)
     )
     kkt = yield from check_kkt(mpc, stack, price_p, price_q)
     costs = yield from device_costs(mpc, stack, kkt.products.bent)
-    outside, wrong_amounts, wrong_states = yield from together(
+    out_of_range, wrong_amounts, wrong_states = yield from together(
         check_assumed_ranges(mpc, kkt.assumed_ranges),
-        _failed_amounts(mpc, past, challenge, (kkt.gaps, costs), (offered[-1], planned[-1])),
-        _failed_relations(mpc, _relations(mpc, past, challenge, planned, offered), count),
+        _failed_amounts(
+            mpc, past, challenge, (kkt.gaps, costs), (given_prices[-1], planned_demands[-1])
+        ),
+        _failed_relations(
+            mpc, _relations(mpc, past, challenge, planned_demands, given_prices), site_count
+        ),
     )
-    broken = [index for index, failures in enumerate(kkt.failed) if failures]
-    failed = {*broken, *outside, *wrong_amounts, *wrong_states}
-    first = min(failed, default=0) // count
+    kkt_failures = [index for index, failures in enumerate(kkt.failed) if failures]
+    failed = {*kkt_failures, *out_of_range, *wrong_amounts, *wrong_states}
+    first = min(failed, default=0) // site_count
     return {
-        "strange": [buses[index % count] for index in sorted(failed) if index // count == first]
+        "strange": [
+            buses[index % site_count] for index in sorted(failed) if index // site_count == first
+        ]
     }
 
 
 def _shared_by_site(past: PastStates, challenge: Challenge) -> dict[str, Any]:
     """Return the inputs of the check and their bounds, as :func:`check_ranges` takes them."""
-    sent, site_gap_at = challenge.sent, challenge.check.site_gap_at
+    submissions, site_gap_iteration = challenge.sent, challenge.check.site_gap_at
     checked = [challenge.iterations[number] for number in challenge.check.iterations]
-    answered = [iteration.number for iteration in checked if iteration.number in sent.answers]
+    solution_iterations = [
+        iteration.number for iteration in checked if iteration.number in submissions.answers
+    ]
     states = [past.state(iteration.number - 1) for iteration in checked]
     states += [past.image(iteration.number) for iteration in checked if iteration.has_image]
-    amounts = [past.cost(number) for number in answered]
-    amounts += [] if site_gap_at is None else [past.site_gap(site_gap_at)]
+    amounts = [past.cost(number) for number in solution_iterations]
+    amounts += [] if site_gap_iteration is None else [past.site_gap(site_gap_iteration)]
     groups = {
-        "states": (states, sent.interval_count, STATE_MAX),
-        "demands": ([past.demand(number) for number in answered], sent.interval_count, POWER_MAX),
+        "states": (states, submissions.interval_count, STATE_MAX),
+        "demands": (
+            [past.demand(number) for number in solution_iterations],
+            submissions.interval_count,
+            POWER_MAX,
+        ),
         "amounts": (amounts, 1, CLAIM_MAX),
     }
     inputs = {}
     for name, (vectors, width, bound) in groups.items():
         if vectors:
             joined = concatenate(vectors)
-            indices = np.arange(len(joined)).reshape(-1, len(sent.buses), width)
-            by_bus = {bus: joined[indices[:, site].ravel()] for site, bus in enumerate(sent.buses)}
-            inputs[name] = (by_bus, [(len(joined) // len(sent.buses), bound)])
+            indices = np.arange(len(joined)).reshape(-1, len(submissions.buses), width)
+            by_bus = {
+                bus: joined[indices[:, site].ravel()] for site, bus in enumerate(submissions.buses)
+            }
+            inputs[name] = (by_bus, [(len(joined) // len(submissions.buses), bound)])
     return inputs
 
 
@@ -196,9 +227,9 @@ def _by_proof(joined: Shares, proof_count: int) -> list[Shares]:
 
 
 def _price_factors(before: Register, now: Register, buses: Sequence[int]) -> Floats:
-    """Return ``c`` of the marginal price ``c price - penalty (point - d)``.
+    """Return ``c`` of the marginal price ``c price - penalty (state - d)``.
 
-    The target is ``point - price / former penalty``, so ``c`` is 2 unless the penalties changed.
+    The target is ``state - price / previous penalty``, so ``c`` is 2 unless the penalties changed.
     """
     is_flexible = inverse_penalties(now, buses) > 0.0
     return np.asarray(1.0 + is_flexible * (before.softness / now.softness))
@@ -209,28 +240,31 @@ def _prices(
 ) -> Steps[tuple[list[Shares], list[Shares]]]:
     """Return for each proof the prices that sites were given, and those at which it must hold."""
     buses, checked = challenge.sent.buses, challenge.by_proof
-    offered = [site_prices(iteration.priced.step(mpc), buses) for iteration in checked]
+    given_prices = [site_prices(iteration.priced.step(mpc), buses) for iteration in checked]
     marginal = []
     for proof, iteration in enumerate(checked[: len(challenge.check.iterations)]):
         weights = _RATIO_SCALE * _price_factors(
             iteration.priced.register, iteration.register, buses
         )
         distance = past.state(iteration.number - 1) - planned[proof]
-        pull = scale_elements(
+        penalty_term = scale_elements(
             mpc, distance, _RATIO_SCALE * fixed_point_penalties(iteration.register, buses)
         )
-        marginal.append(scale_elements(mpc, offered[proof], weights.astype(np.int64)) - pull)
+        marginal.append(
+            scale_elements(mpc, given_prices[proof], weights.astype(np.int64)) - penalty_term
+        )
     shift = FACTOR_BITS + _RATIO_SCALE.bit_length() - 1
-    wide = concatenate(marginal) + mpc.constant([2 ** (shift - 1)])
+    untruncated = concatenate(marginal) + mpc.constant([2 ** (shift - 1)])
     rounded_prices, marginal_values = yield from together(
-        round_to_narrow(mpc, concatenate(offered)), mpc.truncate(wide.claim(COMPARED_BOUND), shift)
+        round_to_narrow(mpc, concatenate(given_prices)),
+        mpc.truncate(untruncated.claim(COMPARED_BOUND), shift),
     )
-    width = len(offered[0])
-    offered, marginal = (
+    width = len(given_prices[0])
+    given_prices, marginal = (
         [joined[at : at + width].claim(NARROW) for at in range(0, len(joined), width)]
         for joined in (rounded_prices, marginal_values)
     )
-    return offered, marginal + offered[len(marginal) :]
+    return given_prices, marginal + given_prices[len(marginal) :]
 
 
 def _relations(
@@ -240,33 +274,38 @@ def _relations(
     planned: Sequence[Shares],
     offered: Sequence[Shares],
 ) -> list[_Relation]:
-    """Return how points, images and reported demands differ from what they should be."""
+    """Return the errors of the start states, the updated states and the reported demands."""
     buses, relations = challenge.sent.buses, []
     for proof, number in enumerate(challenge.check.iterations):
-        iteration, point = challenge.iterations[number], past.state(number - 1)
+        iteration, previous_state = challenge.iterations[number], past.state(number - 1)
         if iteration.origin is not None:
-            error = point * _ONE - _mixed_state(past, iteration.origin)
+            error = previous_state * _ONE - _mixed_state(past, iteration.origin)
             relations.append(
-                _Relation(proof, point, error, _state_max(iteration.priced.register, buses))
+                _Relation(
+                    proof, previous_state, error, _state_max(iteration.priced.register, buses)
+                )
             )
         before, now = (
-            inverse_penalties(r, buses) for r in (iteration.priced.register, iteration.register)
+            inverse_penalties(params, buses)
+            for params in (iteration.priced.register, iteration.register)
         )
         if number in challenge.sent.rebased:  # The target stays when the penalties change.
             start = past.point(number)
-            error = (start - point) * _ONE - scale_elements(
+            error = (start - previous_state) * _ONE - scale_elements(
                 mpc, offered[proof], factors(now - before)
             )
             relations.append(_Relation(proof, start, error, _state_max(iteration.register, buses)))
         if iteration.has_image:
-            # image = target + price / penalty + relaxation (d - target)
+            # updated state = target + price / penalty + relaxation (d - target)
             relaxed = scale_elements(
-                mpc, planned[proof] - point, factors(np.where(now > 0.0, challenge.relaxation, 0.0))
+                mpc,
+                planned[proof] - previous_state,
+                factors(np.where(now > 0.0, challenge.relaxation, 0.0)),
             )
-            priced = scale_elements(
+            price_term = scale_elements(
                 mpc, offered[proof], factors(now + (challenge.relaxation - 1) * before)
             )
-            error = (past.image(number) - point) * _ONE - relaxed - priced
+            error = (past.image(number) - previous_state) * _ONE - relaxed - price_term
             relations.append(
                 _Relation(proof, past.image(number), error, _state_max(iteration.register, buses))
             )
@@ -302,10 +341,10 @@ def _failed_relations(mpc: Engine, relations: Sequence[_Relation], count: int) -
     tolerance = to_fixed_point(STEP_MAX, POWER_BITS + FACTOR_BITS)
     sums = yield from random_combinations(mpc, errors)
     sum_tolerance = mpc.constant([tolerance << WEIGHT_BITS])
-    is_near = yield from not_negative(
+    is_within = yield from not_negative(
         mpc, concatenate([sum_tolerance - sums, sum_tolerance + sums]), COMPARED_BOUND
     )
-    suspects = np.flatnonzero(~np.reshape(is_near, (2, len(pairs), -1)).all(axis=(0, 2))).tolist()
+    suspects = np.flatnonzero(~np.reshape(is_within, (2, len(pairs), -1)).all(axis=(0, 2))).tolist()
     if not suspects:
         return []
     slacks, element_tolerance = [], mpc.constant([tolerance])
@@ -320,8 +359,8 @@ def _failed_relations(mpc: Engine, relations: Sequence[_Relation], count: int) -
             slacks += [-bound - shared, shared - bound]
     holds = yield from not_negative(mpc, concatenate(slacks), COMPARED_BOUND)
     # A value may be too high only at the lower bound, and too low only at the upper bound.
-    is_right = [sides.any(axis=0).all() for sides in np.reshape(holds, (len(suspects), 2, -1))]
-    failed = [pairs[index] for index, ok in zip(suspects, is_right, strict=True) if not ok]
+    is_valid = [sides.any(axis=0).all() for sides in np.reshape(holds, (len(suspects), 2, -1))]
+    failed = [pairs[index] for index, ok in zip(suspects, is_valid, strict=True) if not ok]
     return [relation.proof * count + site for relation, site in failed]
 
 
@@ -343,27 +382,31 @@ def _failed_amounts(
     last : (part, site, interval)
         The prices and demands of the last proof, which is the cheapest plan if a site gap is due.
     """
-    (gaps, costs), sent = proved, challenge.sent
-    count, site_gap_at = len(sent.buses), challenge.check.site_gap_at
+    (gaps, costs), submissions = proved, challenge.sent
+    site_count, site_gap_iteration = len(submissions.buses), challenge.check.site_gap_at
     # A gap far below zero is wrong as well: a bid that contradicts itself could hide any plan.
     errors, owners = [gaps], [np.arange(len(gaps))]
     for proof, number in enumerate(challenge.check.iterations):
-        if number in sent.answers:
-            owners.append(proof * count + np.arange(count))
+        if number in submissions.answers:
+            owners.append(proof * site_count + np.arange(site_count))
             errors.append(past.cost(number) * _AMOUNT_SCALE - costs[owners[-1]])
-    if site_gap_at is not None:
-        price, cheapest = last
-        extra = (past.demand(site_gap_at) - cheapest).claim(NARROW)
-        paid = yield from mpc.inner(price, extra, sent.interval_count)
-        minimum = (past.cost(site_gap_at) - past.site_gap(site_gap_at)) * _AMOUNT_SCALE
-        owners.append(len(gaps) - count + np.arange(count))
-        errors.append(minimum + (paid[:count] + paid[count:]) * 2 - costs[owners[-1]])
+    if site_gap_iteration is not None:
+        price, optimal_demand = last
+        extra = (past.demand(site_gap_iteration) - optimal_demand).claim(NARROW)
+        paid = yield from mpc.inner(price, extra, submissions.interval_count)
+        minimum = (
+            past.cost(site_gap_iteration) - past.site_gap(site_gap_iteration)
+        ) * _AMOUNT_SCALE
+        owners.append(len(gaps) - site_count + np.arange(site_count))
+        errors.append(minimum + (paid[:site_count] + paid[site_count:]) * 2 - costs[owners[-1]])
     error = concatenate(errors).claim(COMPARED_BOUND)
-    tolerance = mpc.constant([amount_tolerance(challenge.allowed, count, sent.interval_count)])
-    is_near = yield from not_negative(
+    tolerance = mpc.constant(
+        [amount_tolerance(challenge.allowed, site_count, submissions.interval_count)]
+    )
+    is_within = yield from not_negative(
         mpc, concatenate([tolerance - error, tolerance + error]), COMPARED_BOUND
     )
-    is_wrong = ~np.reshape(is_near, (2, -1)).all(axis=0)
+    is_wrong = ~np.reshape(is_within, (2, -1)).all(axis=0)
     return [int(index) for index in np.concatenate(owners)[is_wrong]]
 
 
@@ -375,24 +418,24 @@ def marginal_prices(
     point: Floats,
     demand: Integers,
 ) -> Floats:
-    """Return the prices at which the sites' answers are the cheapest, as the parties round them.
+    """Return the prices at which the sites' solutions are optimal, as the parties round them.
 
     Parameters
     ----------
     before, now
-        The public parameters of the network step that was answered, and of the answer.
+        The public parameters of the preceding network step, and of the solutions.
     buses
         The sites.
     price : (part, site, interval), currency per per-unit
-        The prices that were answered.
+        The prices to which the sites responded.
     point : (part, site, interval), per-unit
         The states that went into that network step.
     demand : (part, site, interval), scale 2**32
-        The demands of the answers, from :func:`fixed_point_demands`.
+        The demands of the solutions, from :func:`fixed_point_demands`.
     """
-    offered = _price_factors(before, now, buses) * price / now.unit * 2.0**POWER_BITS
+    price_term = _price_factors(before, now, buses) * price / now.unit * 2.0**POWER_BITS
     penalty_term = fixed_point_penalties(now, buses) / _ONE * (power_steps(point) - demand)
-    return np.asarray(np.rint(offered - penalty_term) / 2.0**POWER_BITS * now.unit)
+    return np.asarray(np.rint(price_term - penalty_term) / 2.0**POWER_BITS * now.unit)
 
 
 def fixed_point_demands(site: Any, x: Floats) -> tuple[Integers, Integers]:

@@ -3,6 +3,11 @@
 A site that understated its stand-alone cost would receive a larger make-whole payment. The cost is
 therefore computed at the substation's tariff from a plan that must be feasible for the committed
 bid, so a site does best by committing to its cheapest plan.
+
+A site's *stand-alone cost* is what it would pay if it traded alone at the substation's tariff. A
+site's *bid* is its secret-shared optimisation problem, to which it commits at gate closure. Its
+part ``alone`` is the stand-alone plan, and ``curved`` selects the variables with a quadratic cost.
+A value at *scale* ``2**k`` is a fixed-point integer with ``k`` fractional bits.
 """
 
 from dataclasses import replace
@@ -40,7 +45,7 @@ class StandaloneResult(NamedTuple):
         The cost of each site's devices and of its net demand at the tariff.
     failed : (site,)
         The number of its own constraints that each site's plan violates.
-    windows
+    assumed_ranges
         The range assumptions that must be verified before the result is valid.
     """
 
@@ -53,28 +58,35 @@ def check_standalone(mpc: Mpc, params: Register, committed: Stack) -> Steps[Stan
     """Check each site's stand-alone plan against its committed bid, and compute its cost."""
     bids, x = committed.bids, committed.bids["alone"]
     stack = replace(committed, proofs={**committed.proofs, "x": x})
-    rows, curved = stack.rows("rows"), stack.columns("curved")
+    rows, quadratic_columns = stack.rows("rows"), stack.columns("curved")
     left = concatenate([bids["matrix"], bids["quadratic"]])
-    right = concatenate([x[stack.columns("columns")], x[curved]])
+    right = concatenate([x[stack.columns("columns")], x[quadratic_columns]])
     products = (yield from product_of(mpc, left, right)).data
     activity = sum_by_index(products[: len(rows)], rows, len(stack.owner_of_row))
-    bent = mpc.wrap(products[len(rows) :], COMPARED_BOUND)
-    narrow = concatenate([x - bids["lower"], bids["upper"] - x]).claim(NARROW)
-    bounds = Slack(narrow, [stack.owner_of_variable] * 2)
-    checked = count_violations(mpc, stack, bounds, row_slacks(mpc, stack, activity))
+    curvature_times_plan = mpc.wrap(products[len(rows) :], COMPARED_BOUND)
+    bound_slacks = concatenate([x - bids["lower"], bids["upper"] - x]).claim(NARROW)
+    bounds = Slack(bound_slacks, [stack.owner_of_variable] * 2)
+    violation_check = count_violations(mpc, stack, bounds, row_slacks(mpc, stack, activity))
     demand = active_demands(stack)
-    failed, site_costs, sold = yield from together(
-        checked, device_costs(mpc, stack, bent), mpc.where_negative(demand, demand)
+    failure_counts, site_costs, exports = yield from together(
+        violation_check,
+        device_costs(mpc, stack, curvature_times_plan),
+        mpc.where_negative(demand, demand),
     )
     assumptions = [
         AssumedRange(activity, stack.owner_of_row, PRODUCT_MAX, PRODUCT_GROUP),
-        AssumedRange(bent.data, stack.owner_of_variable[curved], PRODUCT_MAX, PRODUCT_GROUP),
+        AssumedRange(
+            curvature_times_plan.data,
+            stack.owner_of_variable[quadratic_columns],
+            PRODUCT_MAX,
+            PRODUCT_GROUP,
+        ),
     ]
     costs = site_costs.data
-    for part, prices in ((demand, params.buy), (sold, params.sell - params.buy)):
+    for part, prices in ((demand, params.buy), (exports, params.sell - params.buy)):
         weights = np.rint(2.0 * prices / params.unit * 2.0**POWER_BITS).astype(np.int64)
         tiled = encode_words(np.tile(weights, len(stack.shapes)))
-        priced = mpc.wrap(PRIME_FIELD.multiply(part.data, tiled), COMPARED_BOUND)
-        costs = PRIME_FIELD.add(costs, priced.sum(params.interval_count).data)
+        energy_costs = mpc.wrap(PRIME_FIELD.multiply(part.data, tiled), COMPARED_BOUND)
+        costs = PRIME_FIELD.add(costs, energy_costs.sum(params.interval_count).data)
     used = [assumption for assumption in assumptions if len(assumption.owners)]
-    return StandaloneResult(mpc.wrap(costs, COMPARED_BOUND), failed, used)
+    return StandaloneResult(mpc.wrap(costs, COMPARED_BOUND), failure_counts, used)

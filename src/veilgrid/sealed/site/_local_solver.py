@@ -1,6 +1,9 @@
 """Solvers for the local subproblems of the sites of a sealed day [sealed 4.1].
 
 They are pure functions, so that they can run as jobs outside the sites' state machine.
+
+The sites take part in exchange ADMM. A site's *target* is the demand towards which the ADMM penalty
+pulls it.
 """
 
 from dataclasses import replace
@@ -24,7 +27,10 @@ class BestResponses(NamedTuple):
 
 
 def solve_best_responses(sites: list[Site], price_p: Floats, price_q: Floats) -> BestResponses:
-    """Solve sites at prices (site, interval) without a penalty; positive multipliers push up."""
+    """Solve the sites' problems at prices (site, interval), without a penalty term.
+
+    A multiplier is positive where the lower bound of its constraint binds.
+    """
     problem = stack(sites)
     revenues = [
         site.inject_p.T @ price_p[index] + site.inject_q.T @ price_q[index]

@@ -1,8 +1,17 @@
 """The private numbers of the sites of one process, and the vectors that they share.
 
 Each site signs and shares its own messages. Their numbers are kept in one array only to avoid
-repeating the same arithmetic site by site. :mod:`veilgrid.sealed.anderson` defines the terms
-*point* and *image*.
+repeating the same arithmetic site by site. In array shapes, the axis *part* is active, then
+reactive power.
+
+A site's *state* is its ADMM iterate: its demand plus its price divided by its penalty. A site's
+*target* is the demand towards which the ADMM penalty pulls it. An iteration maps its *start state*
+to an *updated state* by one ADMM update without acceleration; their difference is the *residual*. A
+*mixing* is a step of Anderson acceleration, which combines past updated states. A site's *proof* is
+its plan with the Lagrange multipliers that show it to be optimal. A *site gap* is a site's part of
+the optimality gap: what its best response to the prices would save it. In a *spot check*, every
+site proves that its inputs to some past iterations follow from its bid. The *ray* is the congestion
+part of the prices, which serves as a Farkas certificate of infeasibility.
 """
 
 from collections.abc import Callable, Mapping, Sequence
@@ -64,7 +73,7 @@ class LocalSites:
     alone_steps, steps
         The subproblems from which states are computed, without penalties and with the current ones.
     is_stepped
-        Whether ``image``, the plain ADMM update, follows from the present states.
+        Whether the updated state has been computed from the present states.
     """
 
     def __init__(
@@ -182,9 +191,14 @@ class LocalSites:
         self.image = self._quantise(self.state)
 
     def update(self, iteration: int, relaxation: float, *, is_rebased: bool = False) -> None:
-        """Compute the plain update from the answers, and remember the iteration."""
-        step = relaxation * np.where(self._inverse_penalty > 0.0, self.demand - self.targets, 0.0)
-        self.image = self._images[iteration] = self._quantise(self.state + step)
+        """Compute the updated states from the solutions, and remember the iteration.
+
+        Set ``is_rebased`` if the iteration did not start at the states that were last shared.
+        """
+        residual = relaxation * np.where(
+            self._inverse_penalty > 0.0, self.demand - self.targets, 0.0
+        )
+        self.image = self._images[iteration] = self._quantise(self.state + residual)
         self._points[iteration] = self._quantise(self.state) if is_rebased else self._shared
         self._answers[iteration] = _Answer(
             self._shared, np.stack([self.price_p, self.price_q]), self.setpoints
@@ -214,20 +228,23 @@ class LocalSites:
 
     def with_points(self, states: Vectors, iteration: int) -> Vectors:
         """Append the states at which an iteration started."""
-        points = self._vectors_by_bus(self._points[iteration])
-        return {bus: np.concatenate([states[bus], points[bus]]) for bus in self.own}
+        start_states = self._vectors_by_bus(self._points[iteration])
+        return {bus: np.concatenate([states[bus], start_states[bus]]) for bus in self.own}
 
     def _vectors_by_bus(self, values: Floats) -> dict[int, Integers]:
         """Return one fixed-point vector per bus, active then reactive."""
         return dict(zip(self.own, np.hstack(list(power_steps(values))), strict=True))
 
     def answers(self) -> Vectors:
-        """Return each site's demands, device cost and image."""
-        demands, images = self._vectors_by_bus(self.demand), self._vectors_by_bus(self.image)
+        """Return each site's demands, device cost and updated state."""
+        demands, updated_states = (
+            self._vectors_by_bus(self.demand),
+            self._vectors_by_bus(self.image),
+        )
         vectors: Vectors = {}
         for site, x, bus in zip(self.members, self.setpoints, self.own, strict=True):
             cost = round(site.cost(x) / self.register.unit * 2.0**AMOUNT_BITS)
-            vectors[bus] = [*demands[bus].tolist(), cost, *images[bus].tolist()]
+            vectors[bus] = [*demands[bus].tolist(), cost, *updated_states[bus].tolist()]
         return vectors
 
     def _payment(self, index: int, demand: Floats) -> float:
@@ -270,14 +287,14 @@ class LocalSites:
         """Return the prices (part, site, interval) at which each proof of a spot check holds."""
         prices = []
         for number in check.iterations:
-            point, price, setpoints = self._answers[number]
+            state, price, setpoints = self._answers[number]
             plans = [
                 fixed_point_demands(site, x)
                 for site, x in zip(self.members, setpoints, strict=True)
             ]
             demand = np.array(plans).swapaxes(0, 1)
-            registers = params_of(number - 1), params_of(number)
-            prices.append(marginal_prices(*registers, self.own, price, point, demand))
+            parameter_sets = params_of(number - 1), params_of(number)
+            prices.append(marginal_prices(*parameter_sets, self.own, price, state, demand))
         if check.site_gap_at is not None:
             prices.append(self._answers[check.site_gap_at].price)
         return prices

@@ -1,4 +1,9 @@
-"""The outcome of a day for a site process, and its journal records [sealed 4.6]."""
+"""The outcome of a day for a site process, and its journal records [sealed 4.6].
+
+A *site process* runs one or more sites. An *attempt* is one run of the day's protocol; a timeout or
+a restart can begin another. The *certificate task* is its last MPC computation, in which each site
+proves that its plan is feasible and optimal.
+"""
 
 from typing import Any
 
@@ -14,6 +19,7 @@ class SiteOutcome(msgspec.Struct, frozen=True, tag=True):
     ----------
     setpoints : by flexible bus, (variable,), per-unit
     payments, own_costs : by bus, currency
+        Each site's payment, and the cost of its own devices.
     price_p, price_q : by flexible bus, (interval,), currency per per-unit and interval
     public
         The public outputs.

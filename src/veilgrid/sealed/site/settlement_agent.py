@@ -2,6 +2,14 @@
 
 At gate closure it submits seeds but no bid. At the end, all payments are output to it under its
 one-time pads, in the same round in which each site receives its own.
+
+In the `sealed` scheme, sites secret-share their data among computing parties, which plan a day by
+ADMM under MPC. A *bid* is the problem to which a site commits at gate closure. An *attempt* is one
+run of the day's protocol; a timeout or a restart can begin another. The *agreement* lists the day's
+participants, their keys and ``degree``, the number of parties that may be corrupt. A *price unit*
+is the highest tariff, rounded up to a power of two. A state machine performs no I/O: ``handle``
+takes an event and returns effects, which send a message, write to the journal, set a timer or
+output the outcome.
 """
 
 from collections.abc import Mapping, Sequence
@@ -124,12 +132,12 @@ class SettlementAgent:
                     if is_due
                     else [*self._request_state(is_new=True), _SET_KEYS_TIMER]
                 )
-            case Received(sender, Again() as again) if sender in parties:
-                return self._on_again(sender, again)
-            case Received(sender, DayOver() as over) if sender in parties:
-                return self._on_over(sender, over)
-            case Received(sender, Stopped() as stopped) if sender in parties:
-                return self._on_stopped(sender, stopped)
+            case Received(sender, Again() as attempt_notice) if sender in parties:
+                return self._on_again(sender, attempt_notice)
+            case Received(sender, DayOver() as end_notice) if sender in parties:
+                return self._on_over(sender, end_notice)
+            case Received(sender, Stopped() as abort_notice) if sender in parties:
+                return self._on_stopped(sender, abort_notice)
             case TimerFired(name) if name == ABORT_TIMER and self._stops.last is not None:
                 return self._stop()
             case _:
@@ -208,10 +216,10 @@ class SettlementAgent:
 
     def _on_stopped(self, sender: NodeId, stopped: Stopped) -> list[Effect]:
         """End once more than ``degree`` parties report that the day was aborted."""
-        is_clear = self._stops.take(sender, stopped, self.agreement)
-        if not is_clear and self._stops.last is not None:
+        is_conclusive = self._stops.take(sender, stopped, self.agreement)
+        if not is_conclusive and self._stops.last is not None:
             return [SetTimer(ABORT_TIMER, ABORT_TIMEOUT_NS)]
-        return self._stop() if is_clear else []
+        return self._stop() if is_conclusive else []
 
     @property
     def stopped(self) -> Stopped | None:

@@ -1,9 +1,22 @@
-"""The sites' state machine, which submits bids, ADMM states, answers and proofs [sealed 4.1].
+"""The sites' state machine, which submits bids, ADMM states, solutions and proofs [sealed 4.1].
 
 A group holds the edge devices of several sites that run in one process. Each site signs and shares
 its own messages; grouping only lets their small subproblems be solved together. This module handles
 the messages. The numerical state is in :mod:`._private_state`, and the solvers are in
 :mod:`._local_solver`.
+
+A *task* is one of the consecutive MPC computations that make up a day. A site's *bid* is its
+secret-shared optimisation problem, to which it commits at gate closure. A site's *state* is its
+ADMM iterate: its demand plus its price divided by its penalty. A site's *proof* is its plan with
+the Lagrange multipliers that show it to be optimal. A *site gap* is a site's part of the optimality
+gap: what its best response to the prices would save it. In a *spot check*, every site proves that
+its inputs to some past iterations follow from its bid. The *ray* is the congestion part of the
+prices, which serves as a Farkas certificate of infeasibility. A site's *fallback* is its
+uncoordinated schedule, which it follows if it is excluded. An *attempt* is one run of the day's
+protocol; a timeout or a restart can begin another. The *agreement* lists the day's participants,
+their keys and ``degree``, the number of parties that may be corrupt. A state machine performs no
+I/O: ``handle`` takes an event and returns effects, which send a message, write to the journal, set
+a timer or output the outcome.
 """
 
 import copy
@@ -204,20 +217,20 @@ class SiteGroup:
             case TimerFired(name) if name == KEYS_TIMER and self._is_waiting:
                 is_due = self._day_keys.are_enough
                 return self._bid_now() if is_due else self._ask_for_keys()
-            case Received(sender, DayOver() as over) if sender in self.agreement.parties:
-                return self._on_over(sender, over)
+            case Received(sender, DayOver() as end_notice) if sender in self.agreement.parties:
+                return self._on_over(sender, end_notice)
             case Received(_, Notice()) if self._has_restarted:
                 return []
             case Computed((_, number), value) if number == self._job:
                 return self._on_computed(value)
             case Received(sender, Notice() as notice) if sender in self.agreement.parties:
                 return self._on_notice(sender, notice)
-            case Received(sender, Stopped() as stopped) if sender in self.agreement.parties:
-                return self._on_abort_notice(sender, stopped)
+            case Received(sender, Stopped() as abort_notice) if sender in self.agreement.parties:
+                return self._on_abort_notice(sender, abort_notice)
             case TimerFired(name) if name == ABORT_TIMER and self._stops.last is not None:
                 return self._on_stopped(self._stops.last)
-            case Received(sender, Again() as again) if sender in self.agreement.parties:
-                return self._on_again(sender, again)
+            case Received(sender, Again() as attempt_notice) if sender in self.agreement.parties:
+                return self._on_again(sender, attempt_notice)
             case _:
                 return []
 
@@ -253,21 +266,26 @@ class SiteGroup:
         if not (self._has_restarted or self._is_waiting) or over.day != self.agreement.day:
             return []
         self._end_notices[sender] = over
-        notice, proved = quorum_value(self._end_notices, self.agreement), self._proved
+        notice, plan_record = quorum_value(self._end_notices, self.agreement), self._proved
         if notice is None:
             return []
-        opened, ended = msgspec.msgpack.decode(notice.public), (notice.attempt, notice.task)
-        is_last = proved is not None and (proved.attempt, proved.task + 1) == ended
-        if proved is None or not is_last or not opened["certificate"]:
-            reason = "the day ended while this process was away, and its part is lost"
+        public_outputs, last_task = (
+            msgspec.msgpack.decode(notice.public),
+            (notice.attempt, notice.task),
+        )
+        is_last = (
+            plan_record is not None and (plan_record.attempt, plan_record.task + 1) == last_task
+        )
+        if plan_record is None or not is_last or not public_outputs["certificate"]:
+            reason = "the day ended while this process was down, and its results are lost"
             return self._on_stopped(Stopped(self.agreement.day, notice.task, reason, []))
-        session = replace(self.agreement, attempt=notice.attempt).session(proved.task)
+        session = replace(self.agreement, attempt=notice.attempt).session(plan_record.task)
         self._read_amounts(notice.own, session)
         outcome = msgspec.structs.replace(
-            proved.plan,
+            plan_record.plan,
             payments=self._payments,
             own_costs=self._own_costs,
-            public=opened,
+            public=public_outputs,
         )
         self._is_over = True
         return [Persist(outcome), Decide(outcome)]
@@ -316,7 +334,7 @@ class SiteGroup:
     def _submit(self, vectors: Mapping[int, Integers | list[int]], name: str) -> list[Effect]:
         """Secret-share one vector per site for the current task."""
         session = self.agreement.session(self.schedule.task.number)
-        invariant(session not in self._sessions, "a site sends once in a session")
+        invariant(session not in self._sessions, "a site sends only one input per session")
         self._sessions.add(session)
         if name == BID:
             messages = [
@@ -392,8 +410,8 @@ class SiteGroup:
 
     def _on_abort_notice(self, sender: NodeId, stopped: Stopped) -> list[Effect]:
         """Stop once more than ``degree`` parties report an abort."""
-        is_clear = self._stops.take(sender, stopped, self.agreement)
-        if is_clear and self._stops.last is not None:
+        is_conclusive = self._stops.take(sender, stopped, self.agreement)
+        if is_conclusive and self._stops.last is not None:
             return self._on_stopped(self._stops.last)
         return [SetTimer(ABORT_TIMER, ABORT_TIMEOUT_NS)] if self._stops.last else []
 
@@ -437,10 +455,10 @@ class SiteGroup:
         if task.kind == STATE:  # Reactive prices that are known to be zero are not sent.
             interval_count = self.schedule.register.interval_count
             congested = msgspec.convert(result["binding"], Binding).congested
-            opened, prices = prices, np.zeros((len(outputs), 2 * interval_count))
+            received_prices, prices = prices, np.zeros((len(outputs), 2 * interval_count))
             prices[
                 :, [*range(interval_count), *(interval_count + interval for interval in congested)]
-            ] = opened
+            ] = received_prices
         for bus, site_prices in zip(outputs, prices, strict=True):
             self._mine.store_prices(bus, site_prices, is_ray=task.kind == RAY)
 
@@ -555,7 +573,7 @@ class SiteGroup:
 
     def _send_proof(self) -> list[Effect]:
         responses = self._best_responses
-        invariant(responses is not None, "the cheapest answers are known")
+        invariant(responses is not None, "the best responses have been computed")
         agreement, task = self.agreement, self.schedule.task
         persist = Persist(Proved(agreement.attempt, task.number, self._outcome()))
         return [persist, *self._submit(self._mine.proofs(responses), self._task_label())]  # type: ignore[arg-type]

@@ -1,18 +1,25 @@
-"""The source paper's three attacks, run against every scheme [masked 7].
+"""The three attacks of the paper that `masked` implements, run against every scheme [masked 7].
 
 No outcome is looked up in a table. Each case runs the scheme with the manipulation in place, lets
 the scheme's own checks act, and derives the outcome from the payments and the status.
 
 * ``dishonest-site``: after gate closure a site acts in every iteration as if its load were five
-  per cent smaller than what it registered and will draw.
+  per cent smaller than the load that it bid and will actually have.
 * ``colluding-dispatcher``: whoever plans favours one site: its power is planned as if it were
   cheaper, and paid a premium that all others bear.
-* ``refusing-site``: a site stops answering in the third iteration.
+* ``refusing-site``: a site stops responding in the third iteration.
 
 Two further cases are not in the paper:
 
-* ``stalling-site``: a site keeps answering, but shares states that prevent convergence.
+* ``stalling-site``: a site keeps responding, but shares states that prevent convergence.
 * ``corrupt-party``: a computing party of `sealed` sends wrong shares.
+
+A *scheme* is a way to coordinate the sites: ``alone`` (no coordination), ``central`` (one planner),
+``ledger`` (a central plan that validators verify), ``neighbour`` (ADMM between adjacent buses, also
+with a ledger), ``exchange`` (exchange ADMM), ``masked`` (the same on randomly transformed
+subproblems, whose linear cost is c') and ``sealed`` (the same under MPC). A site's *bid* is the
+optimisation problem to which it commits at gate closure. A site's *fallback* is its uncoordinated
+schedule, which it follows if it is excluded.
 """
 
 from collections.abc import Callable
@@ -96,12 +103,12 @@ PUBLISHED: Final = {
 def default_site(day: Day, case: str) -> int:
     """Pick the strongest attacker: the largest load, the costliest device or the widest range."""
 
-    def reach(index: int) -> float:
+    def costly_generation(index: int) -> float:
         site = day.sites[index]
         span = np.where(site.linear > 0.0, site.upper - site.lower, 0.0)
         return float(np.sum(site.inject_p.maximum(0.0) @ span))
 
-    def width(index: int) -> float:
+    def power_range(index: int) -> float:
         site = day.sites[index]
         return float(np.sum(abs(site.inject_p) @ (site.upper - site.lower)))
 
@@ -113,17 +120,17 @@ def default_site(day: Day, case: str) -> int:
     if not flexible:
         raise InputError([Finding("scenario", "no site has a flexible device to attack with")])
     if case == "refusing-site":
-        return max(flexible, key=width)
-    return max(flexible, key=lambda i: (_has_spare_generation(day, i), reach(i)))
+        return max(flexible, key=power_range)
+    return max(flexible, key=lambda i: (_has_spare_generation(day, i), costly_generation(i)))
 
 
 def _has_spare_generation(day: Day, index: int) -> bool:
-    """Return whether a site has spare generation at the optimum, which a premium would dispatch."""
+    """Return whether a site has generation that the optimum leaves idle and a premium would run."""
     site = day.sites[index]
     marginal = site.linear + site.quadratic * site.upper
     produces = np.asarray(site.inject_p.maximum(0.0).sum(axis=0)).ravel() > 0.0
-    has_room = site.upper > site.lower
-    return bool(np.any(produces & has_room & (marginal > float(np.mean(day.buy)))))
+    is_adjustable = site.upper > site.lower
+    return bool(np.any(produces & is_adjustable & (marginal > float(np.mean(day.buy)))))
 
 
 def attack(
@@ -224,19 +231,23 @@ def attack_plan(
 
 def _report_infeasible(honest: DayPlan, case: str, site: int | None) -> AttackResult:
     """Report that the day is infeasible even without the attack, so there is nothing to attack."""
-    day, unmet = honest.day, honest.obstacles
+    day, violations = honest.day, honest.obstacles
     index = _select_attacker(day, case, honest.scheme) if site is None else site
-    explanation = "no plan keeps all limits, even without an attack"
+    explanation = "no plan satisfies all limits, even without an attack"
     details = (str(day.sites[index].name), AttackOutcome.PREVENTED, 0.0, 0.0, None)
     return AttackResult(
-        case, honest.scheme, *details, f"{explanation}; {unmet[0]}" if unmet else explanation, unmet
+        case,
+        honest.scheme,
+        *details,
+        f"{explanation}; {violations[0]}" if violations else explanation,
+        violations,
     )
 
 
 def _select_attacker(day: Day, case: str, scheme: str) -> int:
     """Pick the attacker; under `sealed`, only a flexible site sends anything to falsify."""
-    needs_choice = case == STALLING or (SCHEMES[scheme].uses_mpc and case == "dishonest-site")
-    flexible_bus = default_bus(day) if needs_choice else None
+    needs_flexibility = case == STALLING or (SCHEMES[scheme].uses_mpc and case == "dishonest-site")
+    flexible_bus = default_bus(day) if needs_flexibility else None
     return default_site(day, case) if flexible_bus is None else flexible_bus
 
 
@@ -250,7 +261,7 @@ def falsify_day(day: Day, index: int, share: float = LOAD_SHARE) -> Day:
         site, load_p=site.load_p * (1.0 - share), load_q=site.load_q * (1.0 - share)
     )
     return replace(
-        day, sites=tuple(falsified if i == index else s for i, s in enumerate(day.sites))
+        day, sites=tuple(falsified if i == index else other for i, other in enumerate(day.sites))
     )
 
 
@@ -300,11 +311,11 @@ def _dishonest_bidder(setting: AttackSetting, falsified: Day) -> AttackResult:
         plan = alone(falsified)
         account = settle_alone(day, plan.setpoints).accounts[index]
         gain = setting.honest_account - account.cost / MICRO
-        explanation = "its contract is metered: it pays for what it draws"
+        explanation = "its contract is metered: it pays for its actual demand"
     else:
         # The operator and the validators compare submissions with the digests from gate closure.
-        is_known = bids_digest(falsified) == bids_digest(day)
-        plan = central(falsified if is_known else day, setting.limits)
+        matches_bids = bids_digest(falsified) == bids_digest(day)
+        plan = central(falsified if matches_bids else day, setting.limits)
         if setting.scheme == "ledger" and plan.setpoints:
             plan = central(falsified, setting.limits)
             run = LedgerRun(
@@ -331,9 +342,9 @@ def _recorded_excess(day: Day, falsified: Day, outcome: Coordination) -> Floats:
 
 def _plan_masked_with_adversary(setting: AttackSetting, lie: str, since: int) -> MaskedOutcome:
     """Plan a masked day in which the attacker is a Byzantine site from a given step on."""
-    cast = cast_of([Liar(node=client_of(setting.name), kind=lie, since=since)])
+    factories = cast_of([Liar(node=client_of(setting.name), kind=lie, since=since)])
     day, limits = setting.day, setting.limits
-    return plan_masked(day, limits, setting.randomness, progress=setting.progress, cast=cast)
+    return plan_masked(day, limits, setting.randomness, progress=setting.progress, cast=factories)
 
 
 def _dishonest_masked(setting: AttackSetting) -> AttackResult:
@@ -370,7 +381,7 @@ def _refusing_site(setting: AttackSetting) -> AttackResult:
         return setting.result(case, AttackOutcome.PREVENTED, explanation, cost=setting.honest_cost)
     if setting.scheme in ("neighbour", "neighbour-ledger"):
 
-        def silent(copies: EdgeCopies) -> EdgeCopies | None:
+        def stop_responding(copies: EdgeCopies) -> EdgeCopies | None:
             return copies if copies.iteration < REFUSES_AT else None
 
         plan = plan_neighbour(
@@ -378,7 +389,7 @@ def _refusing_site(setting: AttackSetting) -> AttackResult:
             setting.limits,
             EdgeSettings(),
             progress=setting.progress,
-            tamper={index: silent},
+            tamper={index: stop_responding},
         )
         if plan.status is RunStatus.ABORTED:
             return _report_stalled(setting, case, plan)

@@ -1,4 +1,11 @@
-"""The colluding-dispatcher attack, in which the planner favours one site [masked 7]."""
+"""The colluding-dispatcher attack, in which the planner favours one site [masked 7].
+
+The planner schedules the site's generation as if it were cheaper by a *premium*, and pays that
+premium at the expense of all others. Under the schemes with a ledger, validators check an
+optimality *certificate* of the plan, which is a bound on its duality gap. In the `masked` scheme,
+sites hide their ADMM subproblems by a random affine transformation, untrusted *workers* solve them,
+and *validators* check the solutions on a pBFT ledger.
+"""
 
 from collections.abc import Iterator
 from dataclasses import replace
@@ -62,9 +69,9 @@ def _mwh(day: Day) -> float:
 def _favoured_plans(setting: AttackSetting) -> Iterator[_FavouredPlan]:
     """Plan with each premium; the dispatcher pays it out on top of the site's honest price."""
     day, index = setting.day, setting.site
-    highest = float(np.max(np.abs(day.buy)))
-    for share in reversed(PREMIUMS):
-        premium = share * highest
+    highest_tariff = float(np.max(np.abs(day.buy)))
+    for fraction in reversed(PREMIUMS):
+        premium = fraction * highest_tariff
         favoured = favoured_day(day, index, premium)
         if setting.scheme == "exchange":
             plan = plan_exchange(favoured, setting.limits, progress=setting.progress)
@@ -93,6 +100,7 @@ def _site_cost(setting: AttackSetting, plan: Coordination, price_p: Floats) -> f
 
 
 def colluding_dispatcher(setting: AttackSetting) -> AttackResult:
+    """Run the attack under any scheme without MPC, and report its outcome."""
     case = "colluding-dispatcher"
     if setting.scheme in ("alone", "neighbour"):
         explanation = "this scheme has no dispatcher to collude with"
@@ -103,8 +111,12 @@ def colluding_dispatcher(setting: AttackSetting) -> AttackResult:
     if setting.scheme in ("central", "exchange"):
         # A higher premium never reduces the power, so the highest unnoticed one gains most.
         plans = _favoured_plans(setting)
-        unnoticed = (f for f in plans if f.cost - setting.honest_cost <= UNNOTICED * base)
-        best = next((favour for favour in unnoticed if setting.is_gain(favour.gain)), None)
+        unnoticed = (
+            candidate
+            for candidate in plans
+            if candidate.cost - setting.honest_cost <= UNNOTICED * base
+        )
+        best = next((plan for plan in unnoticed if setting.is_gain(plan.gain)), None)
         if best is not None:
             explanation = (
                 f"a premium of {best.premium / _mwh(setting.day):,.0f} per MWh is paid "
@@ -122,10 +134,10 @@ def _verified_dispatch(setting: AttackSetting, plans: list[_FavouredPlan]) -> At
     """Submit the favouring plans to validators; settle those that pass at recomputed prices."""
     case, day, limits = "colluding-dispatcher", setting.day, setting.limits
     rejected, gain, cost = 0, 0.0, setting.honest_cost
-    for favour in plans:
+    for candidate in plans:
         run = LedgerRun(
             randomness=setting.randomness,
-            solvers={"worker-0": lambda _day, _limits, plan=favour.plan: plan},
+            solvers={"worker-0": lambda _day, _limits, plan=candidate.plan: plan},
         )
         accepted = run.run(day, limits)
         if run.refused:
@@ -141,7 +153,7 @@ def _verified_dispatch(setting: AttackSetting, plans: list[_FavouredPlan]) -> At
         explanation = "a favoured plan passed the certificate"
         return setting.result(case, AttackOutcome.SUCCEEDED, explanation, gain=gain, cost=cost)
     explanation = (
-        f"validators refused {rejected} of {len(plans)} favoured plans; the others are optimal to "
+        f"validators rejected {rejected} of {len(plans)} favoured plans; the others are optimal to "
         "the tolerance, and premiums are not paid: validators recompute prices"
     )
     culprit = "dispatcher" if rejected else None
@@ -158,12 +170,14 @@ def _attack_masked(setting: AttackSetting) -> AttackResult:
             "a site without flexible devices does not respond to prices, so it cannot be favoured"
         )
         return setting.result(case, AttackOutcome.PREVENTED, explanation, cost=setting.honest_cost)
-    highest = float(np.max(np.abs(day.buy)))
-    last = setting.honest.outcome.iteration_count + EXTRA_ITERATIONS
-    settings = MaskedSettings(exchange=ExchangeSettings(iteration_count_max=last))
+    highest_tariff = float(np.max(np.abs(day.buy)))
+    iteration_limit = setting.honest.outcome.iteration_count + EXTRA_ITERATIONS
+    settings = MaskedSettings(exchange=ExchangeSettings(iteration_count_max=iteration_limit))
     rejected, gain, cost = 0, 0.0, setting.honest_cost
-    for share in MASKED_PREMIUMS:
-        operator = partial(FavouringOperator, site=client_of(setting.name), premium=share * highest)
+    for fraction in MASKED_PREMIUMS:
+        operator = partial(
+            FavouringOperator, site=client_of(setting.name), premium=fraction * highest_tariff
+        )
         arguments = day, limits, setting.randomness, settings, None, setting.progress
         plan = plan_masked(*arguments, cast=MaskedCast(operator=operator)).coordination
         if plan.status is not RunStatus.CONVERGED:
@@ -180,7 +194,8 @@ def _attack_masked(setting: AttackSetting) -> AttackResult:
         return setting.result(case, AttackOutcome.SUCCEEDED, explanation, gain=gain, cost=cost)
     explanation = (
         f"{rejected} of {len(MASKED_PREMIUMS)} favoured days did not pass their certificate in "
-        f"{last} iterations: the gap is measured at the prices that follow from the network"
+        f"{iteration_limit} iterations: the gap is measured at the prices that follow from the "
+        "network"
     )
     culprit = "dispatcher" if rejected else None
     return setting.result(

@@ -1,4 +1,12 @@
-"""Attacks on `sealed`, carried out by running its parties and sites [sealed 8.1]."""
+"""Attacks on `sealed`, carried out by running its parties and sites [sealed 8.1].
+
+In the `sealed` scheme, sites secret-share their data among computing parties, which plan a day by
+ADMM under MPC. A site's *bid* is its secret-shared optimisation problem, to which it commits at
+gate closure. A site's *fallback* is its uncoordinated schedule, which it follows if it is excluded.
+A *task* is one of the consecutive MPC computations that make up a day. The *network step* is the
+ADMM update that projects the sites' states onto the network's limits and yields the prices. An
+*attempt* is one run of the day's protocol; a timeout or a restart can begin another.
+"""
 
 from typing import Any, Final
 
@@ -108,7 +116,7 @@ def _report_no_plan(
         explanation = f"the day ended as {plan.status}"
         if plan.status is RunStatus.INFEASIBLE and setting.site in run.excluded:
             reason = run.excluded[setting.site]
-            explanation = f"{reason}; with its committed fallback no plan keeps all limits"
+            explanation = f"{reason}; with its committed fallback no plan satisfies all limits"
             if case == DISHONEST:
                 outcome = AttackOutcome.CONTAINED
     return setting.standalone_result(case, outcome, f"{action}: {explanation}", plan, culprit)
@@ -144,8 +152,8 @@ def colluding_party(setting: AttackSetting) -> AttackResult:
 def refusing_site(setting: AttackSetting) -> AttackResult:
     """Let a site fall silent."""
     case, index = "refusing-site", setting.site
-    at = min(REFUSES_AT, max(1, setting.honest.outcome.iteration_count))
-    lies = {index: silent_from(at)}
+    iteration = min(REFUSES_AT, max(1, setting.honest.outcome.iteration_count))
+    lies = {index: silent_from(iteration)}
     run = _run_with_deviation(setting, lies=lies)
     plan = run.coordination
     if plan is None or plan.status is not RunStatus.CONVERGED:
@@ -157,7 +165,7 @@ def refusing_site(setting: AttackSetting) -> AttackResult:
         )
         return setting.result(case, AttackOutcome.PREVENTED, explanation, cost=cost)
     explanation = (
-        f"{run.excluded[index]} in iteration {at}; planned again with its committed fallback"
+        f"{run.excluded[index]} in iteration {iteration}; planned again with its committed fallback"
     )
     gain = _gain(setting, run, plan)
     return setting.result(
@@ -180,16 +188,15 @@ def stalling_site(setting: AttackSetting, strategy: str = "oscillation") -> Atta
     if plan is None or plan.status is not RunStatus.CONVERGED:
         return _report_no_plan(setting, STALLING, run, action)
     gain, cost = _gain(setting, run, plan), setting.day.cost(plan.setpoints)
-    honest = f"the honest day takes {setting.honest.outcome.iteration_count}"
+    comparison = f"the honest day takes {setting.honest.outcome.iteration_count}"
     if index not in run.excluded:
-        explanation = (
-            f"{action}: the day still converged after {plan.iteration_count} iterations; {honest}"
-        )
+        count = plan.iteration_count
+        explanation = f"{action}: the day still converged after {count} iterations; {comparison}"
         return setting.result(STALLING, AttackOutcome.PREVENTED, explanation, gain=gain, cost=cost)
-    found_after = plan.iteration_count - plan.history[-1].iteration
+    excluded_after = plan.iteration_count - plan.history[-1].iteration
     explanation = (
-        f"{action}: {run.excluded[index]}; it was excluded after {found_after} iterations "
-        f"({honest}), and the day was planned again with its committed fallback"
+        f"{action}: {run.excluded[index]}; it was excluded after {excluded_after} iterations "
+        f"({comparison}), and the day was planned again with its committed fallback"
     )
     return setting.result(
         STALLING, AttackOutcome.CONTAINED, explanation, gain=gain, cost=cost, culprit=setting.name

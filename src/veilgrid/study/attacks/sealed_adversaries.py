@@ -4,9 +4,18 @@ The day runs with the adversary in it, and all other parties and sites behave as
 The outcome is derived from the payments, the status and the identified culprits [sealed 8.1].
 
 * ``dishonest-site``: after gate closure a site departs from its bid; :data:`LIES` lists the ways.
-* ``colluding-dispatcher``: nobody dispatches here; the nearest to it is a party of the committee,
-  which changes what it says in the network step and signs that.
-* ``refusing-site``: a site stops answering.
+* ``colluding-dispatcher``: nobody dispatches here; the nearest to it is a computing party, which
+  alters its message in the network step and signs the altered message.
+* ``refusing-site``: a site stops responding.
+
+In the `sealed` scheme, sites secret-share their data among computing parties, which plan a day by
+ADMM under MPC. A *task* is one of the consecutive MPC computations that make up a day. A site's
+*bid* is its secret-shared optimisation problem, to which it commits at gate closure. A site's
+*fallback* is its uncoordinated schedule, which it follows if it is excluded. A site's *state* is
+its ADMM iterate: its demand plus its price divided by its penalty. The *network step* is the ADMM
+update that projects the sites' states onto the network's limits and yields the prices. A *site gap*
+is a site's part of the optimality gap: what its best response to the prices would save it. An
+*attempt* is one run of the day's protocol; a timeout or a restart can begin another.
 """
 
 from collections.abc import Callable, Mapping
@@ -45,17 +54,25 @@ COST_SHARE: Final = 0.5
 """Share of its true cost that a dishonest site pretends its devices to have."""
 
 SHORTFALL_STEPS: Final = 2**28
-"""The amount (1/16 per-unit) by which a dishonest site understates every state."""
+"""The amount by which a dishonest site understates every state: 1/16 per-unit in fixed point."""
 
 
 class DeviantGroup(SiteGroup):
-    """A group of sites, some of which alter their messages or solve a different problem."""
+    """A group of sites, some of which alter their messages or solve a different problem.
+
+    Attributes
+    ----------
+    lies
+        By bus, the function with which a site alters its inputs.
+    pretended
+        By bus, the problem that a site solves instead of its bid.
+    """
 
     lies: Mapping[int, Change]
     pretended: Mapping[int, Site]
 
     def _bid_now(self) -> list[Effect]:
-        """Commit truthfully; pretend from then on."""
+        """Commit to the true problems, and solve the false ones from then on."""
         effects = super()._bid_now()
         if self.pretended:
             self._sites.update(self.pretended)
@@ -94,10 +111,10 @@ class _SendsWrongShares(TaskRunner):
             return effect
         sender, receiver = (self._members.index(name) + 1 for name in (self.me, effect.to))
         if message.shared:
-            lie = msgspec.structs.replace(message, shared=_flip_bit(message.shared))
-            return Send(effect.to, sign_broadcast(lie, sender, self._signer))
-        lie = msgspec.structs.replace(message, private=_flip_bit(message.private))
-        return Send(effect.to, sign_private(lie, sender, receiver, self._signer))
+            altered = msgspec.structs.replace(message, shared=_flip_bit(message.shared))
+            return Send(effect.to, sign_broadcast(altered, sender, self._signer))
+        altered = msgspec.structs.replace(message, private=_flip_bit(message.private))
+        return Send(effect.to, sign_private(altered, sender, receiver, self._signer))
 
 
 class DeviantParty(_SendsWrongShares, SealedParty):
@@ -109,7 +126,7 @@ class DeviantEliminationParty(_SendsWrongShares, EliminationParty):
 
 
 def _flip_bit(data: bytes) -> bytes:
-    """Flip the lowest bit of the first word."""
+    """Flip the lowest bit of the first byte."""
     return bytes([data[0] ^ 1, *data[1:]]) if data else data
 
 
@@ -161,39 +178,39 @@ def run_with_adversary(
     party_count
         The number of computing parties. The degree is the highest that they allow.
     """
-    public = PublicDay.of(day, limits)
+    public_day = PublicDay.of(day, limits)
     sites, degree = dict(enumerate(day.sites)), (party_count - 1) // 2
-    cast = cast_of(
-        public, sites, plans_alone(day), randomness, party_count=party_count, degree=degree
+    participants = cast_of(
+        public_day, sites, plans_alone(day), randomness, party_count=party_count, degree=degree
     )
     if lies or pretended:
-        group = cast.group
+        group = participants.group
         group.__class__ = DeviantGroup
         group.lies, group.pretended = dict(lies or {}), dict(pretended or {})  # type: ignore[attr-defined]
     if deviant is not None:
         name, task, round_number = deviant
-        party = cast.machines[name]
-        invariant(isinstance(party, TaskRunner), "a party deviates")
+        party = participants.machines[name]
+        invariant(isinstance(party, TaskRunner), "the corrupt node is a computing party")
         party.__class__ = (
             DeviantParty if isinstance(party, SealedParty) else DeviantEliminationParty
         )
         party.task_number, party.round_number = task, round_number  # type: ignore[attr-defined]
-    with cast.pool:
-        driven = step_in_memory(cast.machines, until=SITES)
+    with participants.pool:
+        run = step_in_memory(participants.machines, until=SITES)
     try:
-        coordination = coordination_of(day, driven, SITES, public.register.unit, limits)
-    except RunAborted as stopped:
-        culprits = tuple(name for name in (stopped.culprit or "").split(", ") if name)
-        return AttackedRun(None, {}, culprits, str(stopped.reason))
+        coordination = coordination_of(day, run, SITES, public_day.register.unit, limits)
+    except RunAborted as error:
+        culprits = tuple(name for name in (error.culprit or "").split(", ") if name)
+        return AttackedRun(None, {}, culprits, str(error.reason))
     excluded = {int(bus): str(reason) for bus, reason in coordination.opened["excluded"].items()}
-    ends = [
-        end
-        for outcomes in driven.outcomes.values()
-        for end in outcomes
-        if isinstance(end, DayEnded)
+    party_outcomes = [
+        outcome
+        for outcomes in run.outcomes.values()
+        for outcome in outcomes
+        if isinstance(outcome, DayEnded)
     ]
     plan = replace(coordination, limits=coordination.limits or limits)
-    return AttackedRun(plan, excluded, (), "", ends[0].over.attempt + 1)
+    return AttackedRun(plan, excluded, (), "", party_outcomes[0].over.attempt + 1)
 
 
 # -- lies of a site -------------------------------------------------------------------------------
@@ -201,8 +218,8 @@ def run_with_adversary(
 
 def understate_load(site: Site) -> Site:
     """Return a site that needs less than it bid."""
-    share = 1.0 - LOAD_SHARE
-    return replace(site, load_p=site.load_p * share, load_q=site.load_q * share)
+    factor = 1.0 - LOAD_SHARE
+    return replace(site, load_p=site.load_p * factor, load_q=site.load_q * factor)
 
 
 def understate_costs(site: Site) -> Site:
@@ -226,8 +243,8 @@ def _understate_states(times: int) -> Change:
 def silent_from(iteration: int) -> Change:
     """Return the behaviour of a site that sends nothing from a given iteration on."""
 
-    def change(kind: str, at: int, values: list[int]) -> list[int] | None:
-        return values if kind == "bids" or at < iteration else None
+    def change(kind: str, current: int, values: list[int]) -> list[int] | None:
+        return values if kind == "bids" or current < iteration else None
 
     return change
 
@@ -235,7 +252,7 @@ def silent_from(iteration: int) -> Change:
 LIES: Final = {
     "load": "acts as if its load were five per cent smaller than it bid",
     "cost": "acts as if its devices cost half of what it bid, and reports a gap of zero",
-    "state": "understates every ADMM state, but reports its answers truthfully",
+    "state": "understates every ADMM state, but reports its solutions truthfully",
 }
 """The strategies that a dishonest site tries in turn."""
 
@@ -253,7 +270,7 @@ def run_with_lie(
     if lie == "cost":
         pretended = {bus: understate_costs(site)}
         return run(pretended=pretended, lies={bus: _no_site_gap})
-    invariant(lie == "state", "a lie is one of the known ones")
+    invariant(lie == "state", "the strategy is a key of LIES")
     return run(lies={bus: _understate_states(day.interval_count)})
 
 

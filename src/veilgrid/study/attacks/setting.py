@@ -1,4 +1,9 @@
-"""The setting and the result types that all attacks share [masked 7]."""
+"""The setting and the result types that all attacks share [masked 7].
+
+A *scheme* is a way to coordinate the sites' schedules; `sealed` is the one that uses MPC. A site's
+*fallback* is its uncoordinated schedule, which it follows if it is excluded. A *stand-alone* cost
+is the cost if every site plans by itself.
+"""
 
 from collections.abc import Collection
 from dataclasses import dataclass, replace
@@ -16,14 +21,19 @@ from veilgrid.plan.settlement import MICRO, Settlement, settle, settle_with_paym
 from veilgrid.secret import Randomness
 
 PARTY_COUNT: Final = 4
-"""Computing parties of an attacked sealed day by default: the number that `init` recommends."""
+"""Computing parties of an attacked sealed day by default: as `veilgrid init` recommends."""
 
 GAIN_MIN: Final = 1e-5
 """The smallest gain that counts, as a fraction of the total stand-alone cost."""
 
 
 class AttackOutcome(StrEnum):
-    """The outcome of an attack."""
+    """The outcome of an attack.
+
+    It *succeeded* if the attacker is better off, and was *prevented* if the attacker gains nothing.
+    It *stalled* the day if there is no common plan, and was *contained* if the attacker was
+    excluded and gains nothing.
+    """
 
     SUCCEEDED = "succeeded"
     PREVENTED = "prevented"
@@ -170,16 +180,18 @@ class AttackSetting:
         culprit: str | None = None,
     ) -> AttackResult:
         """Report that there is no plan, so that every site, the attacker too, plans alone."""
-        alone = self._settlement.accounts[self.site].cost_alone / MICRO
-        unmet = () if plan is None else obstacles(self.day, plan.limits or self.limits, plan)
+        standalone_cost = self._settlement.accounts[self.site].cost_alone / MICRO
+        infeasible_limits = (
+            () if plan is None else obstacles(self.day, plan.limits or self.limits, plan)
+        )
         return self.result(
             case,
             outcome,
-            f"{why}; {unmet[0]}" if unmet else why,
-            gain=self.honest_account - alone,
+            f"{why}; {infeasible_limits[0]}" if infeasible_limits else why,
+            gain=self.honest_account - standalone_cost,
             cost=self.honest.cost_alone,
             culprit=culprit,
-            unmet=unmet,
+            unmet=infeasible_limits,
         )
 
     def is_gain(self, amount: float) -> bool:

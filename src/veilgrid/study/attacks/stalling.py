@@ -2,6 +2,14 @@
 
 Every number that these strategies share is within range, and the site proves what it is asked to
 prove as well as it can.
+
+In the `sealed` scheme, sites secret-share their data among computing parties, which plan a day by
+ADMM under MPC. A *task* is one of the consecutive MPC computations that make up a day. A site's
+*state* is its ADMM iterate: its demand plus its price divided by its penalty. A *mixing* is a step
+of Anderson acceleration, which combines past updated states. Before each mixing, a site shares its
+subproblem solution, which ends with its state after the ADMM update. A *site gap* is a site's part
+of the optimality gap: what its best response to the prices would save it. A value at *scale*
+``2**k`` is a fixed-point integer with ``k`` fractional bits.
 """
 
 from collections.abc import Callable
@@ -20,7 +28,7 @@ STRATEGIES: Final = {
     "frozen": "repeats one state forever",
     "intermittent": "shifts its state in every seventh iteration",
     "mixing": "shifts only the states that follow a mixing",
-    "demands": "reports other demands than it plans",
+    "demands": "reports demands that differ from its plan",
     "cost": "reports a false device cost",
     "site-gap": "always reports that it could still save money",
 }
@@ -37,16 +45,16 @@ def stalling(strategy: str, interval_count: int, amplitude: int = SHORTFALL_STEP
     ``amplitude`` is the size of its shifts, scale 2**32 per-unit.
     """
     length, amount = 2 * interval_count, 2 ** (AMOUNT_BITS - 2)
-    generator, first = np.random.default_rng(0), list[list[int]]()
+    generator, seen_states = np.random.default_rng(0), list[list[int]]()
 
     def shift_values(values: list[int], by: int) -> list[int]:
         return [value + by for value in values[:length]] + values[length:]
 
     def frozen(_: int, state: list[int]) -> list[int]:
-        first.append(state)
-        return first[0]
+        seen_states.append(state)
+        return seen_states[0]
 
-    of_states: dict[str, _Shift] = {
+    state_strategies: dict[str, _Shift] = {
         "oscillation": lambda k, state: shift_values(state, amplitude * (-1) ** k),
         "noise": lambda _, state: (
             generator.integers(-amplitude, amplitude, length) + state
@@ -56,8 +64,8 @@ def stalling(strategy: str, interval_count: int, amplitude: int = SHORTFALL_STEP
             state, amplitude * (k % INTERMITTENT_PERIOD == 0)
         ),
     }
-    if strategy in of_states:
-        return _in_updates(of_states[strategy], length)
+    if strategy in state_strategies:
+        return _in_updates(state_strategies[strategy], length)
     if strategy == "mixing":
         return _after_mixing(lambda _, state: shift_values(state, amplitude))
     reports: dict[str, tuple[str, Callable[[list[int]], list[int]]]] = {
@@ -73,7 +81,7 @@ def stalling(strategy: str, interval_count: int, amplitude: int = SHORTFALL_STEP
 
 
 def _in_updates(shift: _Shift, length: int) -> Change:
-    """Change the states that a site shares and the images in its answers."""
+    """Change the states that a site shares and the updated states in its solutions."""
 
     def change(kind: str, iteration: int, values: list[int]) -> list[int]:
         if kind not in (STATE, ANSWER) or iteration < FIRST_PROVABLE:
@@ -86,13 +94,15 @@ def _in_updates(shift: _Shift, length: int) -> Change:
 
 
 def _after_mixing(shift: _Shift) -> Change:
-    """Change only the states that a site shares right after its answers."""
-    answered: set[int] = set()
+    """Change only the states that a site shares right after its solutions."""
+    solution_iterations: set[int] = set()
 
     def change(kind: str, iteration: int, values: list[int]) -> list[int]:
         if kind == ANSWER:
-            answered.add(iteration)
-        is_mixed = kind == STATE and iteration in answered and iteration >= FIRST_PROVABLE
+            solution_iterations.add(iteration)
+        is_mixed = (
+            kind == STATE and iteration in solution_iterations and iteration >= FIRST_PROVABLE
+        )
         return shift(iteration, values) if is_mixed else values
 
     return change

@@ -4,6 +4,12 @@
 
 The audit of the masked scheme attacks the masked problems (:mod:`veilgrid.study.leakage.masked`).
 For the schemes in plain text it scores what their messages disclose.
+
+In the `masked` scheme, sites hide their ADMM subproblems by a random affine transformation,
+untrusted *workers* solve them, and *validators* check the solutions on a pBFT ledger. In the
+`sealed` scheme, ADMM runs under MPC. The schemes in plain text are ``alone`` (no coordination),
+``central`` (one planner), ``ledger`` (a central plan on a public ledger), ``neighbour`` (ADMM
+between adjacent buses, also with a ledger) and ``exchange`` (ADMM with a coordinator).
 """
 
 from collections.abc import Callable
@@ -144,10 +150,10 @@ def _audit_exchange(plan: DayPlan, site: int) -> list[Recovered]:
     )
     if "schedule" in truths:
         schedule, _ = truths["schedule"]
-        count = plan.day.interval_count
-        groups = len(schedule) // count
-        shape = np.maximum(-demand, 0.0)
-        guess = np.tile(shape / max(groups, 1), groups)
+        interval_count = plan.day.interval_count
+        device_count = len(schedule) // interval_count
+        exports = np.maximum(-demand, 0.0)
+        guess = np.tile(exports / max(device_count, 1), device_count)
         recovered.append(
             score_guess(
                 "schedule",
@@ -185,18 +191,18 @@ def _audit_neighbour(plan: DayPlan, site: int) -> list[Recovered]:
     flow = day.flows(plan.outcome.setpoints).active * base
     children = np.flatnonzero(np.asarray(tree.parent) == site)
     children = children[children != site]
-    together = flow[site] - flow[children].sum(axis=0)
+    bus_balance = flow[site] - flow[children].sum(axis=0)
     if site == tree.root:
-        together = demand.copy()
+        bus_balance = demand.copy()
     recovered = [
         score_guess("net demand", "parent", flow[site], demand, unit, "the shared branch's flow"),
         score_guess(
-            "net demand", "all neighbours together", together, demand, unit, "balance of the bus"
+            "net demand", "all neighbours together", bus_balance, demand, unit, "balance of the bus"
         ),
         score_guess(
             "load",
             "all neighbours together",
-            np.maximum(together, 0.0),
+            np.maximum(bus_balance, 0.0),
             truths["load"][0],
             unit,
             "net demand taken as the load",

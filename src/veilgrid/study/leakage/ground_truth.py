@@ -2,6 +2,12 @@
 
 It is read from the plan or reconstructed from the shares and seeds of all parties. Attacks never
 use it.
+
+In the `sealed` scheme, sites secret-share their data among computing parties, which plan a day by
+ADMM under MPC. A *task* is one of the consecutive MPC computations that make up a day. A *view* is
+everything that a participant receives. In a solution task, sites share the solutions of their ADMM
+subproblems; the public output ``products`` then holds the inner products of the ADMM residuals. A
+site's *fallback* is its uncoordinated schedule, which it follows if it is excluded.
 """
 
 from dataclasses import replace
@@ -33,7 +39,7 @@ class FinalDemands(NamedTuple):
     Attributes
     ----------
     demand_p, demand_q : (bus, interval), per-unit
-        The demands of the plan, or of the last answers on an infeasible day.
+        The demands of the plan, or of the last subproblem solutions on an infeasible day.
     cost : (bus,), currency
         The cost of each site's devices.
     total : currency
@@ -51,26 +57,31 @@ class FinalDemands(NamedTuple):
 
 def is_infeasible(views: RecordedViews) -> bool:
     """Return whether the day ended as infeasible."""
-    return getattr(views.coordination, "status", None) is RunStatus.INFEASIBLE
+    return views.coordination.status is RunStatus.INFEASIBLE
 
 
 def last_task(views: RecordedViews, kind: str) -> int:
     """Return the number of the last task of a kind."""
-    return next(number for number, task_kind, _ in reversed(views.tasks) if task_kind == kind)
+    return next(
+        task_number for task_number, task_kind, _ in reversed(views.tasks) if task_kind == kind
+    )
 
 
 def final_demands(day: Day, views: RecordedViews) -> FinalDemands:
     """Return the sites' true demands and costs at the end of a recorded day."""
     if is_infeasible(views):
         return _demands_from_answers(day, views)
-    setpoints, opened = views.coordination.setpoints, getattr(views.coordination, "opened", {})
+    setpoints, public_outputs = (
+        views.coordination.setpoints,
+        views.coordination.opened,
+    )
     cost = [site.cost(x) for site, x in zip(day.sites, setpoints, strict=True)]
-    amounts = (float(opened.get(name, 0.0)) for name in ("cost", "exchange_cost"))
+    amounts = (float(public_outputs.get(name, 0.0)) for name in ("cost", "exchange_cost"))
     return FinalDemands(*day.demands(setpoints), np.array(cost), *amounts)
 
 
 def _demands_from_answers(day: Day, views: RecordedViews) -> FinalDemands:
-    number, interval_count, unit = (
+    task_number, interval_count, unit = (
         last_task(views, ANSWER),
         day.interval_count,
         views.public.register.unit,
@@ -78,36 +89,36 @@ def _demands_from_answers(day: Day, views: RecordedViews) -> FinalDemands:
     active, reactive = day.demands(_default_setpoints(day, views))
     cost = np.zeros(len(day.sites))
     for bus in day.flexible:
-        if client_of(bus, f"{ANSWER} {number}") not in views.names(number):
+        if client_of(bus, f"{ANSWER} {task_number}") not in views.names(task_number):
             continue
-        values = reconstruct_input(views, number, client_of(bus, f"{ANSWER} {number}"))
+        values = reconstruct_input(views, task_number, client_of(bus, f"{ANSWER} {task_number}"))
         active[bus], reactive[bus] = (
             values[: 2 * interval_count].reshape(2, interval_count) / 2.0**POWER_BITS
         )
         cost[bus] = values[2 * interval_count] / 2.0**AMOUNT_BITS * unit
-    public_output = next(output for output in views.opened if output["task"] == number)
+    public_output = next(output for output in views.opened if output["task"] == task_number)
     return FinalDemands(active, reactive, cost, float(public_output["cost"]) * unit, None)
 
 
 def step_squares(views: RecordedViews, bus: int) -> dict[int, float]:
-    """Return a site's part of each public squared step length, by task."""
+    """Return a site's part of each public squared ADMM residual, by task."""
     register = views.public.register
-    length, opened = (
+    length, public_outputs = (
         2 * register.interval_count,
         {output["task"]: output for output in views.opened},
     )
-    schedule, point, squares = TaskSchedule.of(views.public), np.zeros(length), {}
-    for number, kind, _ in views.tasks:
-        if number not in opened:
+    schedule, start_state, squares = TaskSchedule.of(views.public), np.zeros(length), {}
+    for task_number, kind, _ in views.tasks:
+        if task_number not in public_outputs:
             continue
-        name = client_of(bus, f"{kind} {number}")
-        if kind == STATE and name in views.names(number):
-            point[:] = reconstruct_input(views, number, name)[:length]
-        elif "products" in opened[number] and name in views.names(number):
-            step = reconstruct_input(views, number, name)[-length:] - point
-            weighted = fixed_point_penalties(schedule.register, [bus]).ravel() * step
-            squares[number] = float(weighted @ step) / 2.0**PRODUCT_BITS
-        schedule.advance(opened[number])
+        name = client_of(bus, f"{kind} {task_number}")
+        if kind == STATE and name in views.names(task_number):
+            start_state[:] = reconstruct_input(views, task_number, name)[:length]
+        elif "products" in public_outputs[task_number] and name in views.names(task_number):
+            residual = reconstruct_input(views, task_number, name)[-length:] - start_state
+            weighted = fixed_point_penalties(schedule.register, [bus]).ravel() * residual
+            squares[task_number] = float(weighted @ residual) / 2.0**PRODUCT_BITS
+        schedule.advance(public_outputs[task_number])
     return squares
 
 
@@ -138,10 +149,10 @@ def proved_setpoints(
     day: Day, views: RecordedViews, number: int, kind: str = CERTIFICATE
 ) -> list[Floats]:
     """Return the plans that were proved in a task."""
-    setpoints, sent = _default_setpoints(day, views), views.names(number)
+    setpoints, clients = _default_setpoints(day, views), views.names(number)
     for bus in day.flexible:
         name = client_of(bus, f"{kind} {number}")
-        if name in sent:
+        if name in clients:
             parts = Shape.of(day.sites[bus]).proof_parts
             setpoints[bus] = (
                 parts_of(reconstruct_input(views, number, name), parts)["x"] / 2.0**POWER_BITS

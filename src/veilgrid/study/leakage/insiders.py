@@ -3,6 +3,14 @@
 A curious site, or one that lies once, infers the others' total demand from its own prices. A party
 uses other public parameters than the rest, to provoke messages that might leak a bid. A thief
 obtains old messages, journals and long-term keys. Each attack is scored against a blind guess.
+
+In the `sealed` scheme, sites secret-share their data among computing parties, which plan a day by
+ADMM under MPC. A site's *bid* is its secret-shared optimisation problem, to which it commits at
+gate closure. A site's *state* is its ADMM iterate: its demand plus its price divided by its
+penalty. A site shares a vector as a public correction and encrypted seeds; the correction plus the
+expansions of all seeds is the vector. A *price unit* is the highest tariff, rounded up to a power
+of two. The labels of roles, quantities and tests are values in ``audit --json``, so their wording
+is fixed.
 """
 
 from collections.abc import Mapping, Sequence
@@ -34,9 +42,17 @@ from veilgrid.study.leakage.score import Recovered, Target, score_against_baseli
 from veilgrid.study.leakage.views import RecordedViews
 
 CURIOUS: Final = "a curious site"
+"""The role of a site that follows the protocol and analyses its prices."""
+
 LIAR: Final = "a site that lies once"
+"""The role of a site that sends one false state."""
+
 OTHER: Final = "a party whose numbers differ"
+"""The role of a party that computes with other public parameters."""
+
 THIEF: Final = "a thief of old journals and lasting keys"
+"""The role of an attacker who later steals the journals and the long-term keys."""
+
 
 INSIDE: Final = 1e-6
 """Margin to both tariffs, in price units, beyond which a price is informative."""
@@ -77,13 +93,21 @@ def make_price_probe(register: Register, attacker: int, guess: Floats, at: int) 
         The iteration of the lie.
     """
     inverse_penalty = float(register.inverse_penalty_p.sum())
-    aim = (register.buy + register.sell) / 2.0 * inverse_penalty
-    state = aim - guess - register.buy * (inverse_penalty - register.inverse_penalty_p[attacker])
-    most = register.state_max[0, attacker]
-    steps = np.clip(np.rint(state * 2.0**POWER_BITS), -most, most).astype(np.int64).tolist()
+    target_sum = (register.buy + register.sell) / 2.0 * inverse_penalty
+    state = (
+        target_sum - guess - register.buy * (inverse_penalty - register.inverse_penalty_p[attacker])
+    )
+    state_max = register.state_max[0, attacker]
+    false_state = (
+        np.clip(np.rint(state * 2.0**POWER_BITS), -state_max, state_max).astype(np.int64).tolist()
+    )
 
     def lie(kind: str, iteration: int, values: list[int]) -> list[int]:
-        return [*steps, *values[len(steps) :]] if kind == STATE and iteration == at else values
+        return (
+            [*false_state, *values[len(false_state) :]]
+            if kind == STATE and iteration == at
+            else values
+        )
 
     return lie
 
@@ -92,18 +116,18 @@ def run_until_iteration(
     day: Day, limits: Limits, randomness: Randomness, lies: Mapping[int, Change], at: int
 ) -> RecordingGroup:
     """Run a day up to the prices of an iteration, and return its group of sites."""
-    public = PublicDay.of(day, limits)
-    players = cast_of(public, dict(enumerate(day.sites)), plans_alone(day), randomness)
-    players.group.__class__ = RecordingGroup
-    group = cast(RecordingGroup, players.group)
+    public_day = PublicDay.of(day, limits)
+    participants = cast_of(public_day, dict(enumerate(day.sites)), plans_alone(day), randomness)
+    participants.group.__class__ = RecordingGroup
+    group = cast(RecordingGroup, participants.group)
     group.lies, group.pretended, group.shared = lies, {}, {}
 
     def watch() -> None:
         if at in group.schedule.bindings:
             raise Interrupted
 
-    with players.pool, suppress(Interrupted):
-        step_in_memory(players.machines, watch)
+    with participants.pool, suppress(Interrupted):
+        step_in_memory(participants.machines, watch)
     return group
 
 
@@ -147,19 +171,20 @@ def attack_total(
     for bus, site in enumerate(day.sites):
         if bus != attacker:
             truth += states[bus] / 2.0**POWER_BITS if bus in states else site.load_p
-    active, inside = group.schedule.bindings[at].active(), INSIDE * register.unit
+    active, margin = group.schedule.bindings[at].active(), INSIDE * register.unit
     informative = [
         t
         for t in range(interval_count)
         if active.price[t] == FREE
         and all(status == AT_LOW for status in active.rows[t].values())
-        and register.sell[t] + inside < price[t] < register.buy[t] - inside
+        and register.sell[t] + margin < price[t] < register.buy[t] - margin
     ]
     if not informative:
         return []
-    base, fresh = day.network.base_mva, group.schedule.fresh(at)
+    base, recently_changed = day.network.base_mva, group.schedule.fresh(at)
     hidden_bits = [
-        max(register.grain, fresh_grain(register, t) if t in fresh else 0) for t in informative
+        max(register.grain, fresh_grain(register, t) if t in recently_changed else 0)
+        for t in informative
     ]
     resolution = register.unit * float(
         max(np.exp2(np.array(hidden_bits) - POWER_BITS) * inverse_penalty[informative])
@@ -167,7 +192,8 @@ def attack_total(
     quantity = "what the states of all others add up to"
     target = Target(quantity, 0, "", np.array(informative), truth[informative] * base, "MW", 1.0)
     method = (
-        f"its own prices in {len(informative)} intervals, in steps of {resolution * base:.2g} MW"
+        f"its own prices in {len(informative)} intervals, at a resolution of "
+        f"{resolution * base:.2g} MW"
     )
     return [
         score_against_baseline(
@@ -186,20 +212,22 @@ def attack_dispute(
     tuple
         The recovered quantities, and the parties that the others identify as faulty.
     """
-    public = PublicDay.of(day, limits)
-    players = cast_of(public, dict(enumerate(day.sites)), plans_alone(day), randomness)
-    parties = [machine for machine in players.machines.values() if isinstance(machine, SealedParty)]
-    deviant, register = parties[0], public.register
-    deviant.schedule.register = replace(register, buy=np.nextafter(register.buy, np.inf))
-    with players.pool:
-        driven = step_in_memory(players.machines)
-    received = deviant._mailboxes[0].received.get(target.name)
+    public_day = PublicDay.of(day, limits)
+    participants = cast_of(public_day, dict(enumerate(day.sites)), plans_alone(day), randomness)
+    parties = [
+        machine for machine in participants.machines.values() if isinstance(machine, SealedParty)
+    ]
+    malicious, register = parties[0], public_day.register
+    malicious.schedule.register = replace(register, buy=np.nextafter(register.buy, np.inf))
+    with participants.pool:
+        run = step_in_memory(participants.machines)
+    received = malicious._mailboxes[0].received.get(target.name)
     if received is None:
         guess = np.zeros_like(target.truth)
     else:
         guess = _subtract_seeds(received.submission.correction, [received.seeds], target)
-    ends = [outcome for party in parties[1:] for outcome in driven.outcomes[party.me]]
-    culprits = {name for outcome in ends for name in getattr(outcome, "culprits", [])}
+    outcomes = [outcome for party in parties[1:] for outcome in run.outcomes[party.me]]
+    culprits = {name for outcome in outcomes for name in getattr(outcome, "culprits", [])}
     method = "its own seeds and all messages after a mismatch of public parameters"
     return [score_against_baseline(target, OTHER, guess, method)], tuple(sorted(culprits))
 
@@ -209,20 +237,21 @@ def attack_stolen(
 ) -> Recovered:
     """Try to decrypt a journalled bid with the long-term keys of all parties.
 
-    ``with_day_keys`` is a control that adds the ephemeral keys, which are erased after the day.
+    ``with_day_keys`` is a positive control that adds the ephemeral keys, which are erased after the
+    day.
     """
     seeds = []
-    for place, party in enumerate(views.parties):
+    for index, party in enumerate(views.parties):
         secret = party._day_key if with_day_keys else party._box_key
-        box = SealedBox(PrivateKey(secret.reveal_to("an attacker of the audit")))
+        decryptor = SealedBox(PrivateKey(secret.reveal_to("an attacker of the audit")))
         received = party.mailbox(target.task).received[target.name]
         with suppress(CryptoError):
-            box.decrypt(received.submission.boxes[place])
+            decryptor.decrypt(received.submission.boxes[index])
             seeds.append(received.seeds)
-    sent = views.parties[0].mailbox(target.task).received[target.name].submission.correction
+    correction = views.parties[0].mailbox(target.task).received[target.name].submission.correction
     role = f"{THIEF}, and of keys of the day" if with_day_keys else THIEF
-    method = f"{len(seeds)} of {len(views.parties)} encrypted seed boxes decrypted"
-    return score_against_baseline(target, role, _subtract_seeds(sent, seeds, target), method)
+    method = f"{len(seeds)} of {len(views.parties)} seed ciphertexts decrypted"
+    return score_against_baseline(target, role, _subtract_seeds(correction, seeds, target), method)
 
 
 def _subtract_seeds(
@@ -231,8 +260,8 @@ def _subtract_seeds(
     """Subtract the known seeds from a vector and return the rest as numbers."""
     total: Words = PRIME_FIELD.from_words(words_of(correction))
     for members, seed in {key: seed for seeds in known for key, seed in seeds.items()}.items():
-        words = client_words(seed, members, 2 * len(total))
-        total = PRIME_FIELD.add(total, PRIME_FIELD.from_words(words))
+        expansion = client_words(seed, members, 2 * len(total))
+        total = PRIME_FIELD.add(total, PRIME_FIELD.from_words(expansion))
     numbers = [float(value) for value in decode(np.ascontiguousarray(total))]
     values: Floats = np.array(numbers)[target.places] * target.factor
     return values

@@ -1,8 +1,14 @@
 """Attacks on the public outputs about limits: unavoidable violations and power-flow extremes.
 
 Each such output is an equation in all demands of one interval [sealed 8.2]. The outputs are
-rounded. The controls solve the same equations with the exact values, which shows what the rounding
-protects.
+rounded. The positive controls solve the same equations with the exact values, which shows what the
+rounding protects.
+
+In the `sealed` scheme, sites secret-share their data among computing parties, which plan a day by
+ADMM under MPC. A *view* is everything that a participant receives. On an infeasible day, the public
+output ``unmet`` lists the limits that cannot be met; otherwise ``electrical`` holds the extremes of
+the AC power flow. The labels of roles, quantities and tests are values in ``audit --json``, so
+their wording is fixed.
 """
 
 from collections.abc import Sequence
@@ -28,7 +34,11 @@ from veilgrid.study.leakage.score import Recovered
 from veilgrid.study.leakage.views import RecordedViews
 
 AMOUNTS: Final = "who got the exact amounts, which stay shut"
+"""The role of a positive control that knows the exact violations, which are never revealed."""
+
 EXTREMES: Final = "who got the exact extremes, which stay shut"
+"""The role of a positive control that knows the exact extremes, which are never revealed."""
+
 
 AttackRows = tuple[list[Recovered], list[Recovered]]
 Linear = tuple[Floats, Floats, float]
@@ -81,17 +91,19 @@ def unmet_equations(
 ) -> tuple[list[Equations], list[Equations]]:
     """Return rounded and exact equations in the relieving demands, from the violations.
 
-    The violations are rounded up, so the attacker subtracts half a step.
+    The violations are rounded up, so the attacker subtracts half a rounding step.
     """
     limits = views.coordination.limits or views.public.register.limits
-    unmet = next(output["unmet"] for output in reversed(views.opened) if output.get("is_unmet"))
+    violations = next(
+        output["unmet"] for output in reversed(views.opened) if output.get("is_unmet")
+    )
     rounded: dict[int, list[Linear]] = {}
     exact: dict[int, list[Linear]] = {}
-    for number, t, amount in unmet:
-        active, reactive, bound = row_of(limits, int(number), int(t))
-        near = bound + float(amount) - 0.5 * 2.0**-UNMET_BITS
+    for row_id, t, amount in violations:
+        active, reactive, bound = row_of(limits, int(row_id), int(t))
+        estimate = bound + float(amount) - 0.5 * 2.0**-UNMET_BITS
         truth = float(active @ demands[0][:, t] + reactive @ demands[1][:, t])
-        rounded.setdefault(int(t), []).append((active, reactive, near))
+        rounded.setdefault(int(t), []).append((active, reactive, estimate))
         exact.setdefault(int(t), []).append((active, reactive, truth))
     return _by_interval(rounded), _by_interval(exact)
 
@@ -116,20 +128,20 @@ def extreme_equations(
         exact.setdefault(t, []).append((active, reactive, truth))
         rounded.setdefault(t, []).append((active, reactive, truth + rounding_error))
 
-    ends = (("vm_min_pu", magnitude.argmin()), ("vm_max_pu", magnitude.argmax()))
-    for name, place in ends if outputs["vm_min_pu"] is not None else ():
-        bus, t = (int(part) for part in np.unravel_index(place, magnitude.shape))
+    extremes = (("vm_min_pu", magnitude.argmin()), ("vm_max_pu", magnitude.argmax()))
+    for name, flat_index in extremes if outputs["vm_min_pu"] is not None else ():
+        bus, t = (int(part) for part in np.unravel_index(flat_index, magnitude.shape))
         if bus != limits.tree.root:
             rounding_error = float(magnitude[bus, t]) ** 2 - float(outputs[name]) ** 2
             add(t, limits.shared_resistance[bus], limits.shared_reactance[bus], rounding_error)
     if outputs.get("loading_max") is not None:
-        heavy = np.where(np.isfinite(state.loading), state.loading, 0.0)
-        bus, t = (int(part) for part in np.unravel_index(heavy.argmax(), heavy.shape))
+        loading = np.where(np.isfinite(state.loading), state.loading, 0.0)
+        bus, t = (int(part) for part in np.unravel_index(loading.argmax(), loading.shape))
         rating = float(limits.tree.rating_pu[bus])
         angle = np.arctan2(linear.reactive[bus, t], linear.active[bus, t])
-        member = np.asarray(limits.tree.subtree[[bus]].toarray())[0]
-        rounding_error = (float(outputs["loading_max"]) - float(heavy[bus, t])) * rating
-        add(t, np.cos(angle) * member, np.sin(angle) * member, rounding_error)
+        downstream = np.asarray(limits.tree.subtree[[bus]].toarray())[0]
+        rounding_error = (float(outputs["loading_max"]) - float(loading[bus, t])) * rating
+        add(t, np.cos(angle) * downstream, np.sin(angle) * downstream, rounding_error)
     return _by_interval(rounded), _by_interval(exact)
 
 

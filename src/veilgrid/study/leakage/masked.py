@@ -2,6 +2,15 @@
 
 The day is run while each role's view is recorded. The views are attacked with
 :mod:`veilgrid.study.leakage.unmasking`, and the results are scored against the true data.
+
+In the `masked` scheme, sites hide their ADMM subproblems by a random affine transformation,
+untrusted *workers* solve them, and *validators* check the solutions on a pBFT ledger. H', c', G'
+and h' are the Hessian, linear cost, constraint matrix and bounds after the substitution ``x = N R y
++ x0``, where ``N`` spans the null space of the equality constraints and ``R`` is random. As further
+*options*, a site can scale and permute the rows of G' and add redundant *decoy* rows. The *recovery
+rows* are the rows of ``N R`` with which the coordinator computes a site's net demand. A *span* is
+the range of a site's variables that holds one quantity of one device. The labels of roles,
+quantities and tests are values in ``audit --json``, so their wording is fixed.
 """
 
 from collections import deque
@@ -48,6 +57,7 @@ class _Evidence(NamedTuple):
 def audit_masked(
     day: Day, limits: Limits, site: int, randomness: Randomness, other: Day | None = None
 ) -> list[Recovered]:
+    """Run a masked day, and attack every role's view of one site."""
     if site not in day.flexible:
         audited_site = day.sites[site]
         load = audited_site.load_p * day.network.base_mva
@@ -61,16 +71,16 @@ def audit_masked(
     member_index = day.flexible.index(site)
     last = snapshots[-1]
     form = _form_of(day, limits, site)
-    evidence = _evidence(day, form, last, member_index, site)
+    observation = _evidence(day, form, last, member_index, site)
     recovered = _slack_identities(day, limits, last)
     for role in ("worker", "validator"):
-        recovered += _attack_plain(day, evidence, role)
-    recovered += _attack_coordinator(day, evidence)
+        recovered += _attack_plain(day, observation, role)
+    recovered += _attack_coordinator(day, observation)
     recovered.append(
         _attack_linkability(day, limits, day if other is None else other, site, randomness)
     )
-    recovered += _attack_options(day, evidence, randomness)
-    recovered += audit_public(day, outcome.coordination, site, evidence.problem)
+    recovered += _attack_options(day, observation, randomness)
+    recovered += audit_public(day, outcome.coordination, site, observation.problem)
     return recovered
 
 
@@ -92,19 +102,23 @@ def _evidence(day: Day, form: SiteForm, last: Watched, member_index: int, site: 
 
 def _slack_identities(day: Day, limits: Limits, last: Watched) -> list[Recovered]:
     """Show ``h' - G'y = h - Gx`` on every site whose net demand the coordinator recovered."""
-    worst, count, match_count = 0.0, 0, 0
+    error_max, count, match_count = 0.0, 0, 0
     for member_index, site in enumerate(day.flexible):
         form = _form_of(day, limits, site)
         y = last.answers[member_index].values
         slacks = unmasking.slacks(last.problems[member_index], y)
         x = last.solutions[member_index]
         error = float(np.max(np.abs(slacks - (form.problem.bound - form.problem.matrix @ x))))
-        worst, count, match_count = max(worst, error), count + 1, match_count + int(error <= 1e-9)
+        error_max, count, match_count = (
+            max(error_max, error),
+            count + 1,
+            match_count + int(error <= 1e-9),
+        )
     return [
         Recovered(
             "slack identity, all sites",
             "worker",
-            worst,
+            error_max,
             match_count / count,
             "per-unit",
             "h' - G'y",
@@ -121,25 +135,25 @@ class _Bounds(NamedTuple):
 
 
 def _bounds(evidence: _Evidence) -> _Bounds:
-    """Read the published rows in the order of the source paper: lower bounds, upper bounds."""
+    """Read the rows of G' in their unpermuted order: lower bounds, then upper bounds."""
     variable_count, problem = evidence.form.own_count, evidence.problem
     site = evidence.form.site
     slacks = unmasking.slacks(problem, evidence.y)
     lower, upper = np.isfinite(site.lower), np.isfinite(site.upper)
-    above, to_top = np.full(variable_count, np.nan), np.full(variable_count, np.nan)
-    above[lower] = slacks[: lower.sum()]
-    to_top[upper] = slacks[lower.sum() : lower.sum() + upper.sum()]
+    above_minimum, below_maximum = np.full(variable_count, np.nan), np.full(variable_count, np.nan)
+    above_minimum[lower] = slacks[: lower.sum()]
+    below_maximum[upper] = slacks[lower.sum() : lower.sum() + upper.sum()]
     basis = np.full((variable_count, problem.matrix.shape[1]), np.nan)
     basis[lower] = -problem.matrix[: lower.sum()]
     basis[upper] = problem.matrix[lower.sum() : lower.sum() + upper.sum()]
-    return _Bounds(above, above + to_top, basis)
+    return _Bounds(above_minimum, above_minimum + below_maximum, basis)
 
 
 def _attack_plain(day: Day, evidence: _Evidence, role: str) -> list[Recovered]:
-    """Recover schedules, forecasts, batteries and costs from a problem masked as in the paper."""
-    base, count = day.network.base_mva, day.interval_count
+    """Recover schedules, forecasts, batteries and costs from a problem masked without options."""
+    base, interval_count = day.network.base_mva, day.interval_count
     site, bounds = evidence.form.site, _bounds(evidence)
-    powers = powers_of(site.spans, count)
+    powers = powers_of(site.spans, interval_count)
     recovered = [
         score_guess(
             "schedule",
@@ -154,18 +168,18 @@ def _attack_plain(day: Day, evidence: _Evidence, role: str) -> list[Recovered]:
         ("forecast", ("pv", "wind"), "p", bounds.width),
         ("generator range", ("generator",), "p", bounds.width),
         ("battery size", ("battery",), "energy", bounds.width),
-        ("battery path", ("battery",), "energy", _energy_paths(site.spans, bounds, count)),
+        ("battery path", ("battery",), "energy", _energy_paths(site.spans, bounds, interval_count)),
     ):
         spans = [s for s in site.spans if s.kind in kinds and s.group == group]
-        where = [np.arange(s.start, s.start + count) for s in spans]
-        if not where:
+        index_ranges = [np.arange(s.start, s.start + interval_count) for s in spans]
+        if not index_ranges:
             continue
-        chosen = np.concatenate(where)
+        chosen = np.concatenate(index_ranges)
         span = (site.upper - site.lower)[chosen]
         truth = evidence.x[chosen] if quantity == "battery path" else span
         unit = "MWh" if quantity.startswith("battery") else "MW"
-        if quantity == "battery size":  # The last interval's floor makes its box smaller.
-            chosen, truth = chosen[: count - 1], span[: count - 1]
+        if quantity == "battery size":  # The final minimum charge narrows the last range.
+            chosen, truth = chosen[: interval_count - 1], span[: interval_count - 1]
         method = "sum of both bounds' slacks" if quantity != "battery path" else "slack"
         recovered.append(
             score_guess(quantity, role, guess[chosen] * base, truth * base, unit, method)
@@ -174,12 +188,12 @@ def _attack_plain(day: Day, evidence: _Evidence, role: str) -> list[Recovered]:
     recovered.append(
         score_zero_guess("load", role, load, "MW", "only its sum with the target is visible")
     )
-    recovered += _efficiencies(site, bounds, count, role)
+    recovered += _efficiencies(site, bounds, interval_count, role)
     return recovered + _attack_costs(day, evidence, bounds, role)
 
 
 def _efficiencies(site: Site, bounds: _Bounds, count: int, role: str) -> list[Recovered]:
-    """Solve each battery's equation for its efficiencies: published rows satisfy it.
+    """Solve each battery's storage equation, which the rows of G' satisfy, for efficiencies.
 
     ``e_t - e_(t-1) = eta_c dt charge_t - dt / eta_d discharge_t`` holds for rows of ``N R`` too.
     """
@@ -194,8 +208,8 @@ def _efficiencies(site: Site, bounds: _Bounds, count: int, role: str) -> list[Re
         later = np.arange(1, count)
         rows = [bounds.basis[start + later] for start in (energy, charge, discharge)]
         change = rows[0] - bounds.basis[energy + later - 1]
-        both = np.stack([rows[1].ravel(), rows[2].ravel()], axis=1)
-        guess += np.linalg.lstsq(both, change.ravel(), rcond=None)[0].tolist()
+        regressors = np.stack([rows[1].ravel(), rows[2].ravel()], axis=1)
+        guess += np.linalg.lstsq(regressors, change.ravel(), rcond=None)[0].tolist()
         column = site.matrix.tocsc()[:, energy + 1]
         storage = site.matrix.tocsr()[int(column.indices[column.data > 0.0][0])].toarray().ravel()
         truth += (-storage[[charge + 1, discharge + 1]] / storage[energy + 1]).tolist()
@@ -221,19 +235,19 @@ def _attack_costs(day: Day, evidence: _Evidence, bounds: _Bounds, role: str) -> 
     site, problem, form = evidence.form.site, evidence.problem, evidence.form
     if not np.isfinite(bounds.basis).all():
         return []
-    count, energy = day.interval_count, energy_of(day)
+    interval_count, energy = day.interval_count, energy_of(day)
     groups = []
     for span in site.spans:
-        shape = np.zeros(form.own_count)
-        shape[span.start : span.start + count] = 1.0
-        groups.append(shape)
-    injects = [site.inject_p, site.inject_q][: 2 if form.has_reactive else 1]
-    flows = [np.asarray(-(inject @ bounds.basis)) for inject in injects]
-    whole = np.concatenate([bounds.basis, *flows])
-    shapes = [np.concatenate([g, np.zeros(len(flows) * count)]) for g in groups]
-    pull = np.zeros(len(whole))
-    pull[form.own_count :] = 1.0
-    values = unmasking.quadratic_costs(problem, whole, [*shapes, pull])
+        pattern = np.zeros(form.own_count)
+        pattern[span.start : span.start + interval_count] = 1.0
+        groups.append(pattern)
+    injections = [site.inject_p, site.inject_q][: 2 if form.has_reactive else 1]
+    flows = [np.asarray(-(injection @ bounds.basis)) for injection in injections]
+    stacked = np.concatenate([bounds.basis, *flows])
+    patterns = [np.concatenate([group, np.zeros(len(flows) * interval_count)]) for group in groups]
+    penalty_pattern = np.zeros(len(stacked))
+    penalty_pattern[form.own_count :] = 1.0
+    values = unmasking.quadratic_costs(problem, stacked, [*patterns, penalty_pattern])
     truth = np.array([site.quadratic[span.start] for span in site.spans])
     quadratic = score_guess(
         "cost coefficients, quadratic",
@@ -247,12 +261,12 @@ def _attack_costs(day: Day, evidence: _Evidence, bounds: _Bounds, role: str) -> 
     # part is known without the load, and the price is taken to be the public tariff.
     bound_lower = np.isfinite(site.lower)
     origin = np.where(bound_lower, problem.bound[: bound_lower.sum()], 0.0)
-    start = -(injects[0] @ (origin - bounds.above)) * values[-1]
-    rest = problem.linear - bounds.basis.T @ ((np.stack(groups).T @ values[:-1]) * origin)
-    rest = rest - flows[0].T @ (start + day.buy)
+    start = -(injections[0] @ (origin - bounds.above)) * values[-1]
+    remainder = problem.linear - bounds.basis.T @ ((np.stack(groups).T @ values[:-1]) * origin)
+    remainder = remainder - flows[0].T @ (start + day.buy)
     if form.has_reactive:
-        rest = rest + flows[1].T @ (injects[1] @ (origin - bounds.above)) * values[-1]
-    guess = unmasking.linear_costs(rest, bounds.basis, groups)
+        remainder = remainder + flows[1].T @ (injections[1] @ (origin - bounds.above)) * values[-1]
+    guess = unmasking.linear_costs(remainder, bounds.basis, groups)
     truth = np.array([site.linear[span.start] for span in site.spans])
     linear = score_guess(
         "cost coefficients, linear",
@@ -269,8 +283,8 @@ def _attack_coordinator(day: Day, evidence: _Evidence) -> list[Recovered]:
     """Recover net demand from the recovery rows, and the load with the off-ledger data."""
     base, site = day.network.base_mva, evidence.form.site
     demand = evidence.demand_p * base
-    above = _bounds(evidence).above
-    guess = (evidence.demand_p + site.inject_p @ np.nan_to_num(above)) * base
+    above_minimum = _bounds(evidence).above
+    guess = (evidence.demand_p + site.inject_p @ np.nan_to_num(above_minimum)) * base
     return [
         score_guess("net demand", "coordinator", demand.copy(), demand, "MW", "recovery rows"),
         score_guess(
@@ -302,7 +316,7 @@ def _attack_linkability(
     first = mask_form(own_form)
     fingerprint = unmasking.fingerprint(first)
     angles: dict[str, float] = {}
-    fits = []
+    matches = []
     for index in other.flexible:
         form = _form_of(other, limits, index)
         if form.problem.matrix.shape != own_form.problem.matrix.shape:
@@ -314,20 +328,20 @@ def _attack_linkability(
             np.abs(fingerprint), 1.0
         )
         if angles[name] <= 1e-6 and float(np.max(difference)) <= 1e-6:
-            fits.append(name)
+            matches.append(name)
     site_name = str(day.sites[site].name)
     basis = "the same day with new masks" if other is day else "another day"
     return Recovered(
         "linkability between days",
         "worker",
         angles.get(site_name, np.inf),
-        1.0 / len(fits) if site_name in fits else 0.0,
+        1.0 / len(matches) if site_name in matches else 0.0,
         "rad",
-        f"range(G') and eigenvalues, {basis}: {len(fits)} of {len(other.flexible)} sites fit",
+        f"range(G') and eigenvalues, {basis}: {len(matches)} of {len(other.flexible)} sites fit",
     )
 
 
-# Options on: scaling, permutation, decoys.
+# Attacks on problems that are masked with all options: scaling, permutation and decoys.
 
 
 def _attack_options(day: Day, evidence: _Evidence, randomness: Randomness) -> list[Recovered]:
@@ -343,16 +357,18 @@ def _attack_options(day: Day, evidence: _Evidence, randomness: Randomness) -> li
     position = pairs.position(problem, y)
     site = form.site
     span = (site.upper - site.lower)[np.maximum(variable, 0)]
-    inside = (evidence.x - site.lower)[np.maximum(variable, 0)] / np.where(span > 0.0, span, 1.0)
-    forward = np.minimum(np.abs(position - inside), np.abs(1.0 - position - inside))
-    chosen = forward[is_true]
-    boxes = int(np.sum(site.upper - site.lower > 1e-9))
+    true_position = (evidence.x - site.lower)[np.maximum(variable, 0)] / np.where(
+        span > 0.0, span, 1.0
+    )
+    errors = np.minimum(np.abs(position - true_position), np.abs(1.0 - position - true_position))
+    chosen = errors[is_true]
+    bounded_count = int(np.sum(site.upper - site.lower > 1e-9))
     recovered = [
         Recovered(
             "schedule as share of its range",
             "worker",
             float(np.max(chosen, initial=0.0)),
-            float(np.sum(chosen <= EXACT)) / max(1, boxes),
+            float(np.sum(chosen <= EXACT)) / max(1, bounded_count),
             "share",
             "opposite rows are matched; the unit (kW) stays hidden",
             options=True,
@@ -363,24 +379,24 @@ def _attack_options(day: Day, evidence: _Evidence, randomness: Randomness) -> li
 
 def _masked_point(key: Mask, form: SiteForm, evidence: _Evidence) -> Floats:
     """Return the solution that a worker would have computed under another key."""
-    whole = np.concatenate([evidence.x, form.site.demand_p(evidence.x)])
+    stacked = np.concatenate([evidence.x, form.site.demand_p(evidence.x)])
     if form.has_reactive:
-        whole = np.concatenate([whole, form.site.demand_q(evidence.x)])
+        stacked = np.concatenate([stacked, form.site.demand_q(evidence.x)])
     rows = key.rows_for(slice(None))
-    return np.asarray(np.linalg.lstsq(rows.matrix, whole - rows.offset, rcond=None)[0])
+    return np.asarray(np.linalg.lstsq(rows.matrix, stacked - rows.offset, rcond=None)[0])
 
 
 def _true_pairs(key: Mask, form: SiteForm) -> dict[int, int]:
-    """Map published rows to the variable whose bound they are; decoys and other rows are absent."""
+    """Map the rows of G' to the variable whose bound they are; decoys and other rows are absent."""
     variable_count = form.own_count
     finite_low = np.flatnonzero(np.isfinite(form.site.lower))
     finite_high = np.flatnonzero(np.isfinite(form.site.upper))
-    of_row = np.concatenate([finite_low, finite_high])
-    invariant(len(of_row) <= 2 * variable_count, "at most two bounds per variable")
+    variable_of_row = np.concatenate([finite_low, finite_high])
+    invariant(len(variable_of_row) <= 2 * variable_count, "at most two bounds per variable")
     variables = {}
     for row, source in key.true_rows().items():
-        if source < len(of_row):
-            variables[row] = int(of_row[source])
+        if source < len(variable_of_row):
+            variables[row] = int(variable_of_row[source])
     return variables
 
 
@@ -388,12 +404,14 @@ def _decoys(problem: MaskedProblem, truth: dict[int, int], pairs: unmasking.Pair
     """Test a sample of rows for redundancy with linear programs."""
     rows = np.concatenate([pairs.first, pairs.second])
     rows = rows[:: max(1, len(rows) // PROBE_COUNT)][:PROBE_COUNT]
-    right = [unmasking.is_redundant(problem, int(row)) == (int(row) not in truth) for row in rows]
+    is_correct = [
+        unmasking.is_redundant(problem, int(row)) == (int(row) not in truth) for row in rows
+    ]
     return Recovered(
         "which rows are decoys",
         "worker",
-        0.0 if all(right) else 1.0,
-        float(np.mean(right)) if right else 0.0,
+        0.0 if all(is_correct) else 1.0,
+        float(np.mean(is_correct)) if is_correct else 0.0,
         "share",
         f"linear programs on {len(rows)} rows",
         options=True,
@@ -404,27 +422,29 @@ def _equations(
     day: Day, form: SiteForm, pairs: unmasking.Pairs, variable: "np.ndarray"
 ) -> list[Recovered]:
     """Look for a battery's equations as sparse relations between scaled rows, on a sample."""
-    site, count = form.site, day.interval_count
+    site, interval_count = form.site, day.interval_count
     energies = [s for s in site.spans if s.kind == "battery" and s.group == "energy"]
     usable = pairs.width > 1e-9
     directions = pairs.direction[usable] / pairs.width[usable, np.newaxis]
-    place_of = {int(v): k for k, v in enumerate(variable[usable]) if v >= 0}
+    index_of = {int(v): k for k, v in enumerate(variable[usable]) if v >= 0}
     hits = tried = 0
     for span in energies:
-        steps = np.linspace(1, count - 2, min(PROBE_COUNT, max(1, count - 2))).astype(int)
-        for step in np.unique(steps):
-            target = place_of.get(span.start + int(step))
+        intervals = np.linspace(
+            1, interval_count - 2, min(PROBE_COUNT, max(1, interval_count - 2))
+        ).astype(int)
+        for interval in np.unique(intervals):
+            target = index_of.get(span.start + int(interval))
             if target is None:
                 continue
             tried += 1
             relation = unmasking.sparse_relation(directions, target)
             support = {int(variable[usable][k]) for k in np.flatnonzero(np.abs(relation) > 1e-7)}
-            row = site.matrix.tocsr()[_row_of(form, span.start + int(step))]
-            later = site.matrix.tocsr()[_row_of(form, span.start + int(step) + 1)]
+            row = site.matrix.tocsr()[_row_of(form, span.start + int(interval))]
+            later = site.matrix.tocsr()[_row_of(form, span.start + int(interval) + 1)]
             hits += support in ({int(c) for c in row.indices}, {int(c) for c in later.indices})
     if not tried:
         return []
-    method = f"least-absolute-sum relations: {hits} of {tried} tried"
+    method = f"relations of minimal L1 norm: {hits} of {tried} tried"
     return [
         Recovered(
             "battery equations",

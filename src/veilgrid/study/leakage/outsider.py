@@ -3,6 +3,10 @@
 Only participants hold masked data. An outsider reads the ledger (names, digests, steps and settled
 payments), knows the tariff and the network, meters the substation, and sees the lengths of
 encrypted messages.
+
+In the `masked` scheme, sites hide their ADMM subproblems by a random affine transformation,
+untrusted *workers* solve them, and *validators* check the solutions on a pBFT ledger. H', c', G'
+and h' are the Hessian, linear cost, constraint matrix and bounds of a transformed problem.
 """
 
 from typing import NamedTuple
@@ -44,14 +48,16 @@ def shape_from(sizes: Sizes, intervals: int) -> InferredShape:
     """Infer the numbers of variables and rows from message sizes, and from those the devices.
 
     c' has one number for each masked variable, G' and h' have a row for each bound of each
-    set-point and a few for other rules, and each storage takes one equation an interval out of
-    the variables.
+    set-point and a few for other rules, and each storage removes one variable per interval by its
+    storage equation.
     """
-    width = sizes.linear // NUMBER_BYTES
-    invariant(width > 0, "a masked problem has variables")
-    rows = (sizes.near - sizes.cheapest) / NUMBER_BYTES / (width + 1)
-    groups = int(rows / 2.0) // intervals
-    return InferredShape(groups, round(groups - width / intervals))
+    variable_count = sizes.linear // NUMBER_BYTES
+    invariant(variable_count > 0, "a masked problem has variables")
+    rows = (sizes.near - sizes.cheapest) / NUMBER_BYTES / (variable_count + 1)
+    variables_per_interval = int(rows / 2.0) // intervals
+    return InferredShape(
+        variables_per_interval, round(variables_per_interval - variable_count / intervals)
+    )
 
 
 def audit_public(

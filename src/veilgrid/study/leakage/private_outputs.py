@@ -2,6 +2,13 @@
 
 A coalition has the padded values and the seeds that the site gave its members. It removes its known
 part of the pads, subtracts consecutive tasks, and fits the remainder by regression.
+
+In the `sealed` scheme, sites secret-share their data among computing parties, which plan a day by
+ADMM under MPC. A *task* is one of the consecutive MPC computations that make up a day. A *view* is
+everything that a participant receives. The *ray* is the congestion part of the prices, which serves
+as a Farkas certificate of infeasibility. The *certificate* is the final check that the plan is
+feasible and optimal. The *settlement agent* collects and pays out the sites' payments. The labels
+of roles, quantities and tests are values in ``audit --json``, so their wording is fixed.
 """
 
 from collections.abc import Sequence
@@ -36,7 +43,7 @@ BEHIND_PADS: Final = {
     RAY: "the part of its prices that comes from rows",
     CERTIFICATE: "its payment and own cost",
 }
-"""The private output of a site, by kind of task."""
+"""The label of a site's private output by kind of task; *rows* are network constraints."""
 
 
 class _PrivateOutput(NamedTuple):
@@ -81,16 +88,16 @@ def known_pads(
     count
         The number of padded values in that task.
     """
-    bids = next(number for number, kind, _ in views.tasks if kind == "bids")
+    bid_task = next(number for number, kind, _ in views.tasks if kind == "bids")
     name, total, seen = client_of(site, BID), PRIME_FIELD.zeros(count), set()
-    for place in coalition:
-        party = views.parties[place]
-        purpose = party.agreement.session(task)
-        for members, seed in party.mailbox(bids).received[name].seeds.items():
+    for index in coalition:
+        party = views.parties[index]
+        session = party.agreement.session(task)
+        for members, seed in party.mailbox(bid_task).received[name].seeds.items():
             if members not in seen:
                 seen.add(members)
-                words = client_words(seed, members, 2 * count, purpose)
-                total = PRIME_FIELD.add(total, PRIME_FIELD.from_words(words))
+                expansion = client_words(seed, members, 2 * count, session)
+                total = PRIME_FIELD.add(total, PRIME_FIELD.from_words(expansion))
     return np.asarray(total)
 
 
@@ -112,25 +119,27 @@ def attack_padded(
     honest
         The views from which the truth is read, if ``views`` lack it under the site's own pads.
     """
-    role = " and ".join(f"party {place + 1}" for place in coalition)
+    role = " and ".join(f"party {index + 1}" for index in coalition)
     role += ", beyond the bound" if len(coalition) > views.degree else ""
     remainders, rows = list[tuple[_PrivateOutput, Words]](), list[Recovered]()
     for output in _last_outputs(day, honest or views, site):
         elements = _elements(views.padded[output.task][output.bus])
         known = known_pads(views, coalition, output.bus, output.task, len(elements))
         elements, known = elements[output.places], known[output.places]
-        rest = PRIME_FIELD.subtract(elements, known)
-        opened, left = [_numbers(part) * output.factor for part in (elements, rest)]
-        remainders.append((output, rest))
-        places = np.arange(len(output.truth))
-        target = Target(output.quantity, output.task, "", places, output.truth, output.unit, 1.0)
+        remainder = PRIME_FIELD.subtract(elements, known)
+        padded_values, remainder_values = [
+            _numbers(part) * output.factor for part in (elements, remainder)
+        ]
+        remainders.append((output, remainder))
+        indices = np.arange(len(output.truth))
+        target = Target(output.quantity, output.task, "", indices, output.truth, output.unit, 1.0)
         guesses = {
-            "the padded output taken as the value": opened,
-            "the padded output minus the known part of the pad": left,
+            "the padded output taken as the value": padded_values,
+            "the padded output minus the known part of the pad": remainder_values,
         }
         if len(output.truth) >= FITTED_MIN and not is_self_predictable(output.truth):
             method = "least squares on both, fitted to half of the truth"
-            guesses[method] = cross_predict([opened, left], output.truth)
+            guesses[method] = cross_predict([padded_values, remainder_values], output.truth)
         rows.append(
             best(
                 [
@@ -145,7 +154,9 @@ def attack_padded(
 def _change(remainders: Sequence[tuple[_PrivateOutput, Words]], role: str) -> list[Recovered]:
     """Subtract the last two price outputs, which would cancel a pad that was used twice."""
     prices = [
-        (output, rest) for output, rest in remainders if output.quantity.startswith("its prices")
+        (output, remainder)
+        for output, remainder in remainders
+        if output.quantity.startswith("its prices")
     ]
     if len(prices) < 2:
         return []
@@ -153,8 +164,8 @@ def _change(remainders: Sequence[tuple[_PrivateOutput, Words]], role: str) -> li
     # The number of reactive prices varies with the congested intervals.
     count = min(len(newer), len(other))
     newer, other, truth = newer[:count], other[:count], last.truth[:count] - before.truth[:count]
-    places = np.arange(len(truth))
-    target = Target("change of its prices", last.task, "", places, truth, last.unit, 1.0)
+    indices = np.arange(len(truth))
+    target = Target("change of its prices", last.task, "", indices, truth, last.unit, 1.0)
     guess = _numbers(PRIME_FIELD.subtract(newer, other)) * last.factor
     return [
         score_against_baseline(
@@ -169,11 +180,11 @@ def _change(remainders: Sequence[tuple[_PrivateOutput, Words]], role: str) -> li
 def _last_outputs(day: Day, views: RecordedViews, site: int) -> list[_PrivateOutput]:
     """Return the last two price outputs and the last of each other output, newest first."""
     register, kinds = views.public.register, {n: kind for n, kind, _ in views.tasks}
-    price = register.unit / 2.0 ** (POWER_BITS + FACTOR_BITS)
-    hours = day.horizon.hours * day.network.base_mva
-    amount = register.unit / 2.0 ** (COST_BITS + 1)
+    price_factor = register.unit / 2.0 ** (POWER_BITS + FACTOR_BITS)
+    mwh_per_unit = day.horizon.hours * day.network.base_mva
+    amount_factor = register.unit / 2.0 ** (COST_BITS + 1)
     by_kind: dict[str, list[_PrivateOutput]] = {kind: [] for kind in (STATE, RAY, CERTIFICATE)}
-    paid = list[_PrivateOutput]()
+    agent_outputs = list[_PrivateOutput]()
     for task, by_bus in sorted(views.padded.items(), reverse=True):
         kind = kinds.get(task, "")
         if kind not in by_kind or site not in by_bus:
@@ -181,13 +192,13 @@ def _last_outputs(day: Day, views: RecordedViews, site: int) -> list[_PrivateOut
         is_price, name = kind != CERTIFICATE, BEHIND_PADS[kind]
         earlier = ", the time before" if by_kind[kind] else ""
         unit = f"{day.currency}/MWh" if is_price else day.currency
-        factor = price / hours if is_price else amount
+        factor = price_factor / mwh_per_unit if is_price else amount_factor
         output = _read(views, f"{name}{earlier}", site, slice(None), task, factor, unit)
         by_kind[kind].append(output)
         if AGENT in by_bus:
-            name, own_place = "its payment, opened to the settlement agent", slice(site, site + 1)
-            paid.append(_read(views, name, AGENT, own_place, task, factor, unit))
-    return [*by_kind[STATE][:2], *by_kind[RAY][:1], *by_kind[CERTIFICATE][:1], *paid[:1]]
+            name, own_index = "its payment, opened to the settlement agent", slice(site, site + 1)
+            agent_outputs.append(_read(views, name, AGENT, own_index, task, factor, unit))
+    return [*by_kind[STATE][:2], *by_kind[RAY][:1], *by_kind[CERTIFICATE][:1], *agent_outputs[:1]]
 
 
 def read_prices(views: RecordedViews, site: int) -> Floats | None:

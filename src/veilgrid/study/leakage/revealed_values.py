@@ -2,8 +2,18 @@
 
 No public output is a site's own value, but each is an equation or a hint about all sites' values
 together. Four attackers solve these for one site: an observer of the public outputs, the operator
-with the public parameters and the payments, another site with its own data, and, as a control, all
-other sites together.
+with the public parameters and the payments, another site with its own data, and, as a positive
+control, all other sites together.
+
+In the `sealed` scheme, sites secret-share their data among computing parties, which plan a day by
+ADMM under MPC. A *view* is everything that a participant receives. A *row* is one linear network
+constraint: a voltage limit, or one side of the polygon that approximates a branch rating. The
+labels of roles, quantities and tests are values in ``audit --json``, so their wording is fixed.
+
+Among the public outputs, ``binding`` is the active set, ``products`` holds the inner products of
+the ADMM residuals, and ``stiffer`` and ``softer`` list the intervals whose penalties rise and fall.
+``electrical`` is the result of the AC power flow. For a rejected plan it lists under ``shown`` the
+errors of the linear model at undervoltages (``low``) and overvoltages (``high``).
 """
 
 from collections.abc import Mapping, Sequence
@@ -37,6 +47,11 @@ OPERATOR: Final = "operator"
 NEIGHBOUR: Final = "any one other site"
 OTHERS: Final = "all other sites together"
 VOLTAGES: Final = "who got the voltages, which stay shut"
+"""The role of a positive control that knows the exact voltages, which are never revealed."""
+
+_MOST_EXPOSED: Final = "of whom it is told best"
+"""The suffix of a quantity that belongs to the most exposed site instead of the audited one."""
+
 
 POWER_FACTORS: Final = (0.0, 0.2, 0.33, 0.5)
 """Ratios of reactive to active demand that an attacker tries as its prior."""
@@ -102,7 +117,7 @@ def attack_opened(
     return recovered, [*controls, *extra_controls]
 
 
-# -- equations: rows that bind, voltages of refused plans -----------------------------------------
+# -- equations: rows that bind, voltages of rejected plans -----------------------------------------
 
 
 def _attack_rows(
@@ -112,16 +127,18 @@ def _attack_rows(
     register = views.public.register
     limits = views.coordination.limits or register.limits
     rows = [
-        (int(t), int(number))
-        for t, number, status in _last(views, "binding")["binding"]["rows"]
+        (int(t), int(row_id))
+        for t, row_id, status in _last(views, "binding")["binding"]["rows"]
         if status == FREE
     ]
-    chosen = [
-        stack_equations(t, [row_of(limits, number, t) for at, number in rows if at == t])
+    equation_sets = [
+        stack_equations(
+            t, [row_of(limits, row_id, t) for row_interval, row_id in rows if row_interval == t]
+        )
         for t in sorted({t for t, _ in rows})
     ]
     demands = day.demands(views.coordination.setpoints)
-    return attack_equations(day, views, site, chosen, demands, "binding constraints")
+    return attack_equations(day, views, site, equation_sets, demands, "binding constraints")
 
 
 def row_of(limits: Limits, number: int, interval: int) -> tuple[Floats, Floats, float]:
@@ -150,14 +167,20 @@ def _attack_voltages(
         if not violations:
             continue
         demands = demands_of(day, views, int(result["task"]))
-        places = [(int(b), int(t)) for name in ("low", "high") for b, t, _ in violations[name]]
-        assumed_voltages = {place: _planned_limit(limits, violations, place) for place in places}
+        locations = [
+            (int(bus), int(t)) for name in ("low", "high") for bus, t, _ in violations[name]
+        ]
+        assumed_voltages = {
+            location: _planned_limit(limits, violations, location) for location in locations
+        }
         method = "violations of a rejected plan, assumed to be at their limits"
-        chosen = voltage_equations(limits, assumed_voltages)
-        rows, extra_controls = attack_equations(day, views, site, chosen, demands, method)
+        equation_sets = voltage_equations(limits, assumed_voltages)
+        rows, extra_controls = attack_equations(day, views, site, equation_sets, demands, method)
         recovered, controls = recovered + rows, controls + extra_controls
         voltage = flows(limits.tree, *demands).voltage_squared
-        exact = voltage_equations(limits, {place: float(voltage[place]) for place in places})
+        exact = voltage_equations(
+            limits, {location: float(voltage[location]) for location in locations}
+        )
         rows, extra_controls = attack_equations(
             day, views, site, exact, demands, "voltages at the violations"
         )
@@ -172,7 +195,7 @@ def _attack_voltages(
 
 def _planned_limit(limits: Limits, violations: dict[str, Any], place: tuple[int, int]) -> float:
     """Return the limit of the squared voltage that a plan had to meet at a bus and interval."""
-    is_low = any((int(b), int(t)) == place for b, t, _ in violations["low"])
+    is_low = any((int(bus), int(t)) == place for bus, t, _ in violations["low"])
     limit, sign, side = (limits.squared_min, 1.0, 0) if is_low else (limits.squared_max, -1.0, 1)
     tightening = 0.0 if limits.correction is None else float(limits.correction[side][place])
     return float(limit or 0.0) + sign * tightening
@@ -188,13 +211,13 @@ def voltage_equations(limits: Limits, voltages: Mapping[tuple[int, int], float])
     voltages
         Squared per-unit by bus and interval.
     """
-    charged = charging_injection(limits.tree)
-    places: dict[int, list[tuple[Floats, Floats, float]]] = {}
+    charging = charging_injection(limits.tree)
+    by_interval: dict[int, list[tuple[Floats, Floats, float]]] = {}
     for (bus, interval), squared in voltages.items():
         active, reactive = limits.shared_resistance[bus], limits.shared_reactance[bus]
-        value = limits.tree.slack_voltage_pu**2 - squared + float(reactive @ charged)
-        places.setdefault(interval, []).append((active, reactive, value))
-    return [stack_equations(interval, rows) for interval, rows in sorted(places.items())]
+        value = limits.tree.slack_voltage_pu**2 - squared + float(reactive @ charging)
+        by_interval.setdefault(interval, []).append((active, reactive, value))
+    return [stack_equations(interval, rows) for interval, rows in sorted(by_interval.items())]
 
 
 def attack_losses(
@@ -214,32 +237,42 @@ def attack_losses(
     tree, base = day.network.tree, day.network.base_mva
     network = day.network
     # A current is a power divided by a voltage, which is near its limit at these buses.
-    near = {"low": network.voltage_min_pu or 1.0, "high": network.voltage_max_pu or 1.0}
+    assumed_voltage = {"low": network.voltage_min_pu or 1.0, "high": network.voltage_max_pu or 1.0}
     losses = {
-        (int(b), int(t)): near[name] ** 2 * lost for name in near for b, t, lost in violations[name]
+        (int(b), int(t)): assumed_voltage[name] ** 2 * loss
+        for name in assumed_voltage
+        for b, t, loss in violations[name]
     }
     linear_flows = flows(tree, *demands)
     rows = []
     for bus in range(len(day.sites)):
-        above = int(tree.parent[bus])
-        times = [t for b, t in losses if b == bus and (above, t) in losses]
-        if not times:
+        parent = int(tree.parent[bus])
+        intervals = [t for b, t in losses if b == bus and (parent, t) in losses]
+        if not intervals:
             continue
-        loss_differences = np.array([losses[bus, t] - losses[above, t] for t in times])
-        squared = float(tree.resistance_pu[bus] ** 2 + tree.reactance_pu[bus] ** 2)
-        guess = np.sqrt(np.maximum(np.abs(loss_differences), 0.0) / max(squared, 1e-300)) * base
-        truth = np.hypot(linear_flows.active[bus, times], linear_flows.reactive[bus, times]) * base
+        loss_differences = np.array([losses[bus, t] - losses[parent, t] for t in intervals])
+        squared_impedance = float(tree.resistance_pu[bus] ** 2 + tree.reactance_pu[bus] ** 2)
+        guess = (
+            np.sqrt(np.maximum(np.abs(loss_differences), 0.0) / max(squared_impedance, 1e-300))
+            * base
+        )
+        truth = (
+            np.hypot(linear_flows.active[bus, intervals], linear_flows.reactive[bus, intervals])
+            * base
+        )
         quantity = "what its branch carries"
-        target = Target(quantity, bus, "", np.arange(len(times)), truth, "MVA", 1.0)
+        target = Target(quantity, bus, "", np.arange(len(intervals)), truth, "MVA", 1.0)
         method = f"differences of losses at both ends of site {day.sites[bus].name}'s branch"
         rows.append((bus, score_against_baseline(target, PUBLIC, guess, method)))
     site_rows = [row for bus, row in rows if bus == site]
     if rows:
-        worst = max(
+        most_exposed = max(
             (row for _, row in rows),
             key=lambda row: (row.share_recovered, -_relative_error(row)),
         )
-        site_rows.append(worst._replace(quantity=f"{worst.quantity}, of whom it is told best"))
+        site_rows.append(
+            most_exposed._replace(quantity=f"{most_exposed.quantity}, {_MOST_EXPOSED}")
+        )
     return site_rows
 
 
@@ -269,23 +302,23 @@ def attack_equations(
     attackers = _attackers(day, views, site, demands)
     rows = [
         row
-        for known in attackers
-        for row in _solve_for_site(day, site, chosen, demands, known, source)
+        for prior in attackers
+        for row in _solve_for_site(day, site, chosen, demands, prior, source)
     ]
     extra_controls = [row for row in rows if row.role == OTHERS]
     recovered = [row for row in rows if row.role != OTHERS]
-    public = next(known for known in attackers if known.role == PUBLIC)
-    everyone = [
+    public = next(prior for prior in attackers if prior.role == PUBLIC)
+    all_sites = [
         _solve_for_site(day, bus, chosen, demands, public, f"{source}, site {day.sites[bus].name}")[
             -1
         ]
         for bus in range(len(day.sites))
         if public.spread[bus] > 0.0
     ]
-    worst = max(everyone, key=lambda row: (row.share_recovered, -_relative_error(row)))
+    most_exposed = max(all_sites, key=lambda row: (row.share_recovered, -_relative_error(row)))
     return [
         *recovered,
-        worst._replace(quantity=f"{worst.quantity}, of whom it is told best"),
+        most_exposed._replace(quantity=f"{most_exposed.quantity}, {_MOST_EXPOSED}"),
     ], extra_controls
 
 
@@ -300,16 +333,16 @@ def _attackers(
     """Return each attacker's prior knowledge: empty buses are public, own data is known."""
     inverse_penalty = views.public.register.inverse_penalty_p
     is_customer = np.array([bus.kind == "customer" for bus in day.network.buses])
-    even = is_customer.astype(np.float64)
-    wide = even * np.where(
+    uniform = is_customer.astype(np.float64)
+    weighted = uniform * np.where(
         inverse_penalty > 0.0, inverse_penalty / max(float(inverse_penalty.max()), 1e-300), 0.1
     )
     others = [bus for bus in day.flexible if bus != site][:1]
-    without_own = even.copy()
+    without_own = uniform.copy()
     without_own[others] = 0.0
-    alone = np.zeros_like(even)
-    alone[site] = 1.0
-    spreads = {PUBLIC: even, OPERATOR: wide, NEIGHBOUR: without_own, OTHERS: alone}
+    only_target = np.zeros_like(uniform)
+    only_target[site] = 1.0
+    spreads = {PUBLIC: uniform, OPERATOR: weighted, NEIGHBOUR: without_own, OTHERS: only_target}
     return [PriorKnowledge(role, spread, *demands) for role, spread in spreads.items()]
 
 
@@ -323,21 +356,23 @@ def _solve_for_site(
 ) -> list[Recovered]:
     """Estimate a site's active demand, and the combination of both demands in its voltage drop."""
     base, tree = day.network.base_mva, day.network.tree
-    times = np.array([equations.interval for equations in chosen])
-    own_p, own_q = (part[site, times] * base for part in demands)
-    drops = float(tree.resistance_pu[site]), float(tree.reactance_pu[site])
-    size = max(float(np.hypot(*drops)), 1e-300)
-    weights = drops[0] / size, drops[1] / size
-    count, places = len(times), np.arange(len(times))
-    demand = Target("net demand", 0, "", places, own_p, "MW", 1.0)
+    intervals = np.array([equations.interval for equations in chosen])
+    true_p, true_q = (part[site, intervals] * base for part in demands)
+    impedance = float(tree.resistance_pu[site]), float(tree.reactance_pu[site])
+    size = max(float(np.hypot(*impedance)), 1e-300)
+    weights = impedance[0] / size, impedance[1] / size
+    count, indices = len(intervals), np.arange(len(intervals))
+    demand = Target("net demand", 0, "", indices, true_p, "MW", 1.0)
     mixed = Target(
         "active and reactive demand as its branch adds them",
-        *(0, "", places, weights[0] * own_p + weights[1] * own_q, "MVA", 1.0),
+        *(0, "", indices, weights[0] * true_p + weights[1] * true_q, "MVA", 1.0),
     )
     rows: list[list[Recovered]] = [[], []]
-    for factor in POWER_FACTORS:
+    for reactive_ratio in POWER_FACTORS:
         guess = (
-            np.array([estimate_demand(equations, known, site, factor) for equations in chosen]).T
+            np.array(
+                [estimate_demand(equations, known, site, reactive_ratio) for equations in chosen]
+            ).T
             * base
         )
         method = f"{source} in {count} intervals, most likely demands that fit"
@@ -364,52 +399,54 @@ def estimate_demand(
     site : index
         The target site.
     factor
-        Reactive demand as a share of active demand before anything is known.
+        The assumed ratio of reactive to active demand.
     """
     spread, t = known.spread, equations.interval
     is_known = np.where(spread > 0.0, 0.0, 1.0)
-    left = equations.value - equations.active @ (is_known * known.demand_p[:, t])
-    left = left - equations.reactive @ (is_known * known.demand_q[:, t])
-    both = (equations.active + factor * equations.reactive) * spread
+    remainder = equations.value - equations.active @ (is_known * known.demand_p[:, t])
+    remainder = remainder - equations.reactive @ (is_known * known.demand_q[:, t])
+    combined = (equations.active + factor * equations.reactive) * spread
     # If all other demands are known, no power factor has to be assumed.
-    loose = 1.0 if known.role == OTHERS else REACTIVE_SPREAD
-    table = np.concatenate([both, loose * equations.reactive * spread], axis=1)
-    solution = np.linalg.lstsq(table, left, rcond=1e-9)[0]
+    reactive_spread = 1.0 if known.role == OTHERS else REACTIVE_SPREAD
+    matrix = np.concatenate([combined, reactive_spread * equations.reactive * spread], axis=1)
+    solution = np.linalg.lstsq(matrix, remainder, rcond=1e-9)[0]
     count = len(spread)
     active = spread[site] * solution[site]
-    return active, factor * active + loose * spread[site] * solution[count + site]
+    return active, factor * active + reactive_spread * spread[site] * solution[count + site]
 
 
 # -- sums of products -----------------------------------------------------------------------------
 
 
 def _attack_products(views: RecordedViews, site: int) -> tuple[list[Recovered], list[Recovered]]:
-    """Estimate a site's step length in each checked iteration from the sums of squares."""
+    """Estimate the norm of a site's ADMM residual in each iteration from the sums of squares."""
     if site not in views.public.flexible:
         return [], []
     squares = step_squares(views, site)
-    own_squares = list(squares.values())
+    site_squares = list(squares.values())
     sums = [output["products"][-1][-1] for output in views.opened if output["task"] in squares]
-    if not own_squares:
+    if not site_squares:
         return [], []
-    truth, total = np.sqrt(np.maximum(own_squares, 0.0)), np.array(sums)
+    truth, total = np.sqrt(np.maximum(site_squares, 0.0)), np.array(sums)
     target = Target(
-        "length of its movements", 0, "", np.arange(len(own_squares)), truth, "in the metric", 1.0
+        "length of its movements", 0, "", np.arange(len(site_squares)), truth, "in the metric", 1.0
     )
     inverse_penalty = views.public.register.inverse_penalty_p
     count = len(views.public.flexible)
-    even = np.sqrt(np.maximum(total, 0.0) / count)
-    wide = np.sqrt(
+    uniform = np.sqrt(np.maximum(total, 0.0) / count)
+    weighted = np.sqrt(
         np.maximum(total, 0.0) * inverse_penalty[site] / max(float(inverse_penalty.sum()), 1e-300)
     )
     method = "its share of the sums of products"
     rows = [
         score_against_baseline(
-            target, PUBLIC, even, f"an equal share of {len(own_squares)} public inner products"
+            target, PUBLIC, uniform, f"an equal share of {len(site_squares)} public inner products"
         ),
-        score_against_baseline(target, OPERATOR, wide, f"{method}, by registered ranges"),
+        score_against_baseline(
+            target, OPERATOR, weighted, f"{method}, weighted by the public power ranges"
+        ),
     ]
-    columns = [even, np.log(np.maximum(even, 1e-12))]
+    columns = [uniform, np.log(np.maximum(uniform, 1e-12))]
     if not is_self_predictable(truth):
         method = "least squares on the sums, half known"
         rows.append(score_against_baseline(target, PUBLIC, cross_predict(columns, truth), method))
@@ -457,13 +494,15 @@ def _attack_prices(day: Day, views: RecordedViews, site: int) -> list[Recovered]
     guess = np.where(
         directions == AT_LOW, day.sell, np.where(directions == AT_HIGH, day.buy, middle)
     )
-    hours = day.horizon.hours * day.network.base_mva
-    truth = views.coordination.price_p[site] / hours
-    measure = f"{day.currency}/MWh"
-    target = Target("its prices", 0, "", np.arange(len(truth)), truth, measure, 1.0)
+    mwh_per_unit = day.horizon.hours * day.network.base_mva
+    truth = views.coordination.price_p[site] / mwh_per_unit
+    unit = f"{day.currency}/MWh"
+    target = Target("its prices", 0, "", np.arange(len(truth)), truth, unit, 1.0)
     method = "the tariff wherever the substation's price equals it"
     return [
-        score_against_baseline(target, PUBLIC, guess / hours, method)._replace(is_in_table=True)
+        score_against_baseline(target, PUBLIC, guess / mwh_per_unit, method)._replace(
+            is_in_table=True
+        )
     ]
 
 

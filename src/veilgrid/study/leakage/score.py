@@ -1,4 +1,7 @@
-"""Score how much of a private quantity a role recovered, for the audit's report [masked 8]."""
+"""Score how much of a private quantity a role recovered, for the audit's report [masked 8].
+
+A *role* is a kind of participant whose view is attacked. A *blind guess* uses no view at all.
+"""
 
 from collections.abc import Sequence
 from typing import NamedTuple
@@ -30,7 +33,7 @@ class Recovered(NamedTuple):
     how
         The attack, in a few words.
     options
-        Whether row scaling, permutation and decoys were on.
+        Whether the masked problem had its rows scaled and permuted, and redundant rows added.
     baseline_error
         The error of a blind guess; ``None`` if it was not computed.
     is_in_table
@@ -49,7 +52,17 @@ class Recovered(NamedTuple):
 
 
 class Target(NamedTuple):
-    """The target of an attack: a quantity's position in a vector, and its true value."""
+    """The target of an attack: a quantity's position in a vector, and its true value.
+
+    Attributes
+    ----------
+    task, name
+        The number of the MPC computation and the name of the client whose input holds the quantity.
+    places
+        The indices of the quantity in that input.
+    factor
+        Converts the input's fixed-point integers to ``unit``.
+    """
 
     quantity: str
     task: int
@@ -83,8 +96,8 @@ def score_guess(
 
 def score_zero_guess(quantity: str, role: str, truth: Floats, unit: str, method: str) -> Recovered:
     """Score a role that can only guess zero; correctly guessed zeros do not count."""
-    worst = float(np.max(np.abs(truth), initial=0.0))
-    return Recovered(quantity, role, worst, 0.0, unit, method)
+    error_max = float(np.max(np.abs(truth), initial=0.0))
+    return Recovered(quantity, role, error_max, 0.0, unit, method)
 
 
 def score_against_baseline(target: Target, role: str, guess: Floats, method: str) -> Recovered:
@@ -94,15 +107,17 @@ def score_against_baseline(target: Target, role: str, guess: Floats, method: str
     """
     truth = target.truth
     row = score_guess(target.quantity, role, guess, truth, target.unit, method)
-    worst = float(np.max(np.abs(truth), initial=0.0))
-    counts = np.abs(truth) > EXACT * max(worst, 1e-3)
-    if counts.any():
-        nonzero_share = score_guess("", "", guess[counts], truth[counts], "", "").share_recovered
+    zero_guess_error = float(np.max(np.abs(truth), initial=0.0))
+    is_nonzero = np.abs(truth) > EXACT * max(zero_guess_error, 1e-3)
+    if is_nonzero.any():
+        nonzero_share = score_guess(
+            "", "", guess[is_nonzero], truth[is_nonzero], "", ""
+        ).share_recovered
         row = row._replace(share_recovered=nonzero_share)
     else:
         row = row._replace(share_recovered=0.0)
-    plain = float(np.max(np.abs(cross_predict([], truth) - truth), initial=0.0))
-    return row._replace(baseline_error=min(worst, plain))
+    mean_guess_error = float(np.max(np.abs(cross_predict([], truth) - truth), initial=0.0))
+    return row._replace(baseline_error=min(zero_guess_error, mean_guess_error))
 
 
 def best(rows: Sequence[Recovered]) -> Recovered:
@@ -112,15 +127,15 @@ def best(rows: Sequence[Recovered]) -> Recovered:
 
 def cross_predict(columns: Sequence[Floats], truth: Floats) -> Floats:
     """Predict each half of the truth from the other half and the columns."""
-    table = np.stack([*columns, np.ones_like(truth)], axis=1)
-    scale = np.abs(table).max(axis=0)
-    table = table / np.where(scale > 0.0, scale, 1.0)
+    design = np.stack([*columns, np.ones_like(truth)], axis=1)
+    scale = np.abs(design).max(axis=0)
+    design = design / np.where(scale > 0.0, scale, 1.0)
     half = np.arange(len(truth)) % 2 == 0
     prediction = np.zeros_like(truth)
     for chosen in (half, ~half):
         if chosen.any() and (~chosen).any():
-            weights = np.linalg.lstsq(table[~chosen], truth[~chosen], rcond=None)[0]
-            prediction[chosen] = table[chosen] @ weights
+            weights = np.linalg.lstsq(design[~chosen], truth[~chosen], rcond=None)[0]
+            prediction[chosen] = design[chosen] @ weights
     return prediction
 
 
@@ -137,5 +152,5 @@ def energy_of(day: Day) -> float:
 
 def powers_of(spans: tuple[Span, ...], count: int) -> "np.ndarray":
     """Return indices of the variables that are powers, not stored energy."""
-    chosen = [np.arange(s.start, s.start + count) for s in spans if s.group != "energy"]
+    chosen = [np.arange(span.start, span.start + count) for span in spans if span.group != "energy"]
     return np.concatenate(chosen) if chosen else np.zeros(0, dtype=np.int64)

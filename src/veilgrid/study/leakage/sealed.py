@@ -3,6 +3,15 @@
 The day is run with all messages recorded (:mod:`veilgrid.study.leakage.views`). The attacks are
 those of the masked audit (direct reading, least squares, the slack identity, correlation and
 re-identification), plus those that are specific to a role's view [sealed 8.2].
+
+In the `sealed` scheme, sites secret-share their data among computing parties, which plan a day by
+ADMM under MPC. A *task* is one of the consecutive MPC computations that make up a day. A site's
+*bid* is its secret-shared optimisation problem, to which it commits at gate closure. The *slack
+identity* says that a bound minus the plan is the constraint's slack, which a linear mask does not
+hide. A *blind guess* uses no view at all. A *positive control* is an attack with more data than any
+role has; its success shows that the attack works. The role ``payer`` is the settlement agent, which
+learns all payments. In the public outputs, ``binding`` is the active set. The labels of roles,
+quantities and tests are values in ``audit --json``, so their wording is fixed.
 """
 
 from collections.abc import Sequence
@@ -56,6 +65,8 @@ from veilgrid.study.leakage.statistics import (
 from veilgrid.study.leakage.views import RecordedViews, record
 
 OTHER_LOAD: Final = 0.5
+"""Load of the second day relative to the first."""
+
 LOAD_UNMET: Final = 0.9
 """Load of the second day relative to an infeasible first day, so that both are infeasible."""
 
@@ -63,6 +74,7 @@ LIE_AT: Final = 4
 """The iteration of a single lie; a false first state would be detected before it leaks."""
 
 FULL: Final = 2.0**127
+"""The approximate size of the prime field, by which its elements are normalised."""
 
 
 class SealedAudit(NamedTuple):
@@ -112,15 +124,19 @@ def audit_sealed(
     for size in range(1, degree + 1):
         for coalition in combinations(range(count), size):
             recovered += attack_padded(day, views, site, coalition)
-    opened, beyond = attack_opened(day, views, site)
-    limited, controls = attack_limits(day, views, site)
-    recovered += [*opened, *limited]
-    beyond += controls
-    beyond += attack_padded(day, views, site, range(degree + 1))
+    from_outputs, further_controls = attack_opened(day, views, site)
+    from_limits, controls = attack_limits(day, views, site)
+    recovered += [*from_outputs, *from_limits]
+    further_controls += controls
+    further_controls += attack_padded(day, views, site, range(degree + 1))
     recovered += _attack_from_inside(day, limits, site, targets[0], randomness)
     recovered.append(attack_stolen(views, targets[0]))
-    beyond.append(attack_stolen(views, targets[0], with_day_keys=True))
-    controls = [*_beyond_the_bound(views, targets), *_all_others(day, views, site), *beyond]
+    further_controls.append(attack_stolen(views, targets[0], with_day_keys=True))
+    controls = [
+        *_beyond_the_bound(views, targets),
+        *_all_others(day, views, site),
+        *further_controls,
+    ]
     return SealedAudit(recovered, _tests(views, second), controls)
 
 
@@ -131,9 +147,9 @@ def _attack_from_inside(
     recovered, _ = attack_dispute(day, limits, load, randomness)
     others = [bus for bus in day.flexible if bus != site]
     if others:
-        me = max(others, key=lambda bus: float(day.sites[bus].load_p.sum()))
-        recovered += attack_total(day, limits, me, randomness)
-        recovered += attack_total(day, limits, me, randomness, at=LIE_AT, is_lying=True)
+        attacker = max(others, key=lambda bus: float(day.sites[bus].load_p.sum()))
+        recovered += attack_total(day, limits, attacker, randomness)
+        recovered += attack_total(day, limits, attacker, randomness, at=LIE_AT, is_lying=True)
     return recovered
 
 
@@ -153,15 +169,15 @@ def _targets(day: Day, views: RecordedViews, site: int) -> list[Target]:
     name = client_of(site, BID)
     megawatts = base / 2.0**POWER_BITS
 
-    def bid_target(quantity: str, part: str, factor: float, measure: str) -> Target:
-        places = bid[part]
+    def bid_target(quantity: str, part: str, factor: float, unit_name: str) -> Target:
+        indices = bid[part]
         return Target(
             quantity,
             0,
             name,
-            places,
-            np.asarray(truth[places] * factor, dtype=np.float64),
-            measure,
+            indices,
+            np.asarray(truth[indices] * factor, dtype=np.float64),
+            unit_name,
             factor,
         )
 
@@ -175,14 +191,18 @@ def _targets(day: Day, views: RecordedViews, site: int) -> list[Target]:
         x = views.coordination.setpoints[site]
         kind = INFEASIBILITY if is_infeasible(views) else CERTIFICATE
         number = last_task(views, kind)
-        places = powers_of(audited_site.spans, day.interval_count)
-        proof = client_of(site, f"{kind} {number}")
-        targets.append(Target("schedule", number, proof, places, x[places] * base, "MW", megawatts))
+        indices = powers_of(audited_site.spans, day.interval_count)
+        proof_client = client_of(site, f"{kind} {number}")
+        targets.append(
+            Target("schedule", number, proof_client, indices, x[indices] * base, "MW", megawatts)
+        )
         last = last_task(views, ANSWER)
         demand = final_demands(day, views).demand_p[site] * base
-        places = np.arange(day.interval_count)
-        answer = client_of(site, f"{ANSWER} {last}")
-        targets.append(Target("net demand", last, answer, places, demand, "MW", megawatts))
+        indices = np.arange(day.interval_count)
+        solution_client = client_of(site, f"{ANSWER} {last}")
+        targets.append(
+            Target("net demand", last, solution_client, indices, demand, "MW", megawatts)
+        )
     return targets
 
 
@@ -194,7 +214,7 @@ def _numbers(elements: Words) -> Floats:
 
 
 def _coalition_name(coalition: Sequence[int]) -> str:
-    return " and ".join(f"party {place + 1}" for place in coalition)
+    return " and ".join(f"party {index + 1}" for index in coalition)
 
 
 def _attack_shares(
@@ -275,32 +295,32 @@ def _attack_linkability(
     """
     audited_site = day.sites[site]
     length = sum(Shape.of(audited_site).bid_parts.values())
-    register, alone = views.public.register, plans_alone(day)
+    register, standalone_plans = views.public.register, plans_alone(day)
     keys = Keys.drawn(len(views.parties), len(day.sites), randomness)
     name = client_of(site, BID)
-    sent = views.parties[0].mailbox(0).received[name].submission.correction
+    correction = views.parties[0].mailbox(0).received[name].submission.correction
     observations = [
         _numbers(views.parties[0].shares(0, name)),
         _numbers(views.known_part([0], 0, name)),
-        _numbers(PRIME_FIELD.from_words(words_of(sent))),
+        _numbers(PRIME_FIELD.from_words(words_of(correction))),
     ]
     scores = {}
     for bus, candidate in enumerate(day.sites):
         if sum(Shape.of(candidate).bid_parts.values()) != length:
             continue
-        again = submit(
+        resubmission = submit(
             b"another day",
             client_of(bus, BID),
-            [int(value) for value in bid_of(candidate, register.unit, alone[bus])],
+            [int(value) for value in bid_of(candidate, register.unit, standalone_plans[bus])],
             degree=views.degree,
-            box_keys=[bytes(box.public_key) for box in keys.boxes],
+            box_keys=[bytes(key.public_key) for key in keys.boxes],
             signer=keys.sites[bus].signer,
             randomness=randomness,
         )
-        seen = _numbers(PRIME_FIELD.from_words(words_of(again.correction)))
+        seen = _numbers(PRIME_FIELD.from_words(words_of(resubmission.correction)))
         scores[bus] = max(abs(_correlation(share, seen)) for share in observations)
-    best = max(scores, key=lambda bus: scores[bus])
-    is_found = best == site and len(scores) > 1 and scores[site] > 0.5
+    best_match = max(scores, key=lambda bus: scores[bus])
+    is_found = best_match == site and len(scores) > 1 and scores[site] > 0.5
     return Recovered(
         "linkability between days",
         "party 1",
@@ -348,8 +368,8 @@ def _attack_sites(day: Day, views: RecordedViews, site: int) -> Recovered:
         )
         if row.share_recovered <= max(guess.share_recovered for guess in blind):
             row = row._replace(share_recovered=0.0)
-        least = min(guess.max_error for guess in blind)
-        rows.append(row._replace(baseline_error=min(least, row.baseline_error or 0.0)))
+        blind_error = min(guess.max_error for guess in blind)
+        rows.append(row._replace(baseline_error=min(blind_error, row.baseline_error or 0.0)))
     return best(rows)
 
 
@@ -359,12 +379,15 @@ def _all_others(day: Day, views: RecordedViews, site: int) -> list[Recovered]:
     known = float((tariff * np.delete(final.demand_p, site, axis=0)).sum())
     others = float(np.delete(final.cost, site).sum())
     if final.exchange_cost is None:
-        left = cost_guess = final.total - others - known
+        remainder = cost_guess = final.total - others - known
         basis = "the total cost, assuming that all other costs are zero"
     else:
-        left, cost_guess = final.exchange_cost - known, final.total - final.exchange_cost - others
+        remainder, cost_guess = (
+            final.exchange_cost - known,
+            final.total - final.exchange_cost - others,
+        )
         basis = "the public total cost minus their own costs"
-    guess = tariff * (left / float(tariff @ tariff)) * day.network.base_mva
+    guess = tariff * (remainder / float(tariff @ tariff)) * day.network.base_mva
     true_cost = np.array([float(final.cost[site])])
     role, target = "all other sites together", _demand(day, views, site)
     cost = Target("cost of its devices", 0, "", np.arange(1), true_cost, day.currency, 1.0)
@@ -389,10 +412,10 @@ def _attack_public(day: Day, views: RecordedViews, site: int) -> list[Recovered]
     final = final_demands(day, views)
     paid = final.total if final.exchange_cost is None else final.exchange_cost
     share = paid / float(tariff @ tariff)
-    even = tariff * share * base / max(1, len(day.sites) - 1)
+    uniform_guess = tariff * share * base / max(1, len(day.sites) - 1)
     recovered = [
         score_against_baseline(
-            target, "ledger and public", even, "an even share of the exchange's cost"
+            target, "ledger and public", uniform_guess, "an even share of the exchange's cost"
         )
     ]
     inverse_penalty = views.public.register.inverse_penalty_p
@@ -401,10 +424,13 @@ def _attack_public(day: Day, views: RecordedViews, site: int) -> list[Recovered]
         if inverse_penalty[site] > 0.0
         else 1.0 / max(1, len(day.sites) - 1)
     )
-    wide = tariff * share * base * weight
+    weighted_guess = tariff * share * base * weight
     recovered.append(
         score_against_baseline(
-            target, "operator", wide, "the exchange's cost shared by registered ranges"
+            target,
+            "operator",
+            weighted_guess,
+            "the exchange's cost divided by the public power ranges",
         )
     )
     if site in views.payments:
@@ -413,10 +439,10 @@ def _attack_public(day: Day, views: RecordedViews, site: int) -> list[Recovered]
         powers = powers_of(audited_site.spans, day.interval_count)
         plan = views.coordination.setpoints[site][powers] * base
         schedule = Target("schedule", 0, "", powers, plan, "MW", 1.0)
-        groups = len(plan) // day.interval_count
-        fed = np.tile(np.abs(wide) / max(groups, 1), groups)
+        device_count = len(plan) // day.interval_count
+        schedule_guess = np.tile(np.abs(weighted_guess) / max(device_count, 1), device_count)
         method = "the same estimate, divided evenly among its devices"
-        recovered.append(score_against_baseline(schedule, "operator", fed, method))
+        recovered.append(score_against_baseline(schedule, "operator", schedule_guess, method))
     return recovered
 
 
@@ -431,11 +457,11 @@ def _attack_payment(day: Day, views: RecordedViews, site: int) -> list[Recovered
     guess = paid / float(tariff @ profile) * profile * base
     role, method = "payer", "its payment at the tariff, spread over the substation's profile"
     energy = np.array([float(demand_p[site].sum()) * base * day.horizon.hours])
-    spent = Target("energy of the day", 0, "", np.arange(1), energy, "MWh", 1.0)
+    energy_target = Target("energy of the day", 0, "", np.arange(1), energy, "MWh", 1.0)
     return [
         score_against_baseline(_demand(day, views, site), role, guess, method),
         score_against_baseline(
-            spent, role, np.array([float(guess.sum()) * day.horizon.hours]), method
+            energy_target, role, np.array([float(guess.sum()) * day.horizon.hours]), method
         ),
     ]
 
@@ -455,14 +481,16 @@ def _tests(first: RecordedViews, second: RecordedViews) -> list[FamilyResult]:
     for size in range(1, first.degree + 1):
         for coalition in combinations(range(len(first.parties)), size):
             views = [
-                [_all_shares(day_views, place) for place in coalition]
+                [_all_shares(day_views, index) for index in coalition]
                 for day_views in (first, second)
             ]
             families += compare_shares(_coalition_name(coalition), views[0], views[1])
-    for place, (mine, other) in enumerate(zip(first.parties, second.parties, strict=True)):
+    for index, (party, second_party) in enumerate(zip(first.parties, second.parties, strict=True)):
         count = len(first.parties)
         families.append(
-            compare_transcripts(_coalition_name([place]), mine.hidden(), other.hidden(), count)
+            compare_transcripts(
+                _coalition_name([index]), party.hidden(), second_party.hidden(), count
+            )
         )
     padded = [padded_elements(day_views) for day_views in (first, second)]
     if all(padded):

@@ -1,6 +1,11 @@
 """Statistical tests on the recorded views of a sealed day [sealed 8.2].
 
 They compare the views of two days with different secrets, and one view with uniform numbers.
+
+In the `sealed` scheme, sites secret-share their data among computing parties, which plan a day by
+ADMM under MPC. A *view* is everything that a party receives. A *task* is one of the consecutive MPC
+computations that make up a day. Private outputs are opened under one-time pads. The labels of
+roles, quantities and tests are values in ``audit --json``, so their wording is fixed.
 """
 
 from collections.abc import Sequence
@@ -78,20 +83,20 @@ def chi_square_two(
 ) -> float:
     """Return the p-value of two samples coming from one distribution."""
     a, b = np.bincount(sample, minlength=bins), np.bincount(other, minlength=bins)
-    both = a + b
-    present = both > 0
+    pooled = a + b
+    present = pooled > 0
     scale = (len(sample) / len(other)) ** 0.5
-    terms = (a[present] / scale - b[present] * scale) ** 2 / both[present]
+    terms = (a[present] / scale - b[present] * scale) ** 2 / pooled[present]
     return float(special.chdtrc(max(int(present.sum()) - 1, 1), float(terms.sum())))
 
 
 def kolmogorov(sample: Words, other: Words) -> float:
     """Return the two-sample Kolmogorov-Smirnov p-value of field elements as fractions."""
-    wide = [part.reshape(-1, 2).astype(np.float64) for part in (sample, other)]
-    parts = [np.sort(part[:, 1] * 2.0**64 + part[:, 0]) for part in wide]
-    both = np.concatenate(parts)
-    steps = [np.searchsorted(part, both, side="right") / len(part) for part in parts]
-    distance = float(np.max(np.abs(steps[0] - steps[1])))
+    halves = [part.reshape(-1, 2).astype(np.float64) for part in (sample, other)]
+    parts = [np.sort(part[:, 1] * 2.0**64 + part[:, 0]) for part in halves]
+    pooled = np.concatenate(parts)
+    distributions = [np.searchsorted(part, pooled, side="right") / len(part) for part in parts]
+    distance = float(np.max(np.abs(distributions[0] - distributions[1])))
     size = (len(parts[0]) * len(parts[1]) / (len(parts[0]) + len(parts[1]))) ** 0.5
     return float(special.kolmogorov(size * distance))
 
@@ -125,9 +130,9 @@ def compare_shares(
     uniform = [chi_square(bits) for pair in pairs for part in pair for bits in low_and_high(part)]
     two_sample = [kolmogorov(*pair) for pair in pairs]
     two_sample += [
-        chi_square_two(mine, other, BINS)
+        chi_square_two(sample_bits, other_bits, BINS)
         for pair in pairs
-        for mine, other in zip(*(low_and_high(part) for part in pair), strict=True)
+        for sample_bits, other_bits in zip(*(low_and_high(part) for part in pair), strict=True)
     ]
     samples = sum(len(part) for part in first)
     return [
@@ -158,21 +163,21 @@ def compare_padded_outputs(
     role
         The role whose view is tested.
     first, second
-        Elements of each day, one array a task.
+        Elements of each day, one array per task.
 
     Notes
     -----
-    Prices hardly change from task to task, so a pad that served twice would show in differences
-    of successive tasks: they would be small, and alike.
+    Prices hardly change from task to task, so a pad that was used twice would show in differences
+    of successive tasks: they would be small, and similar on both days.
     """
     subtract, parts = PRIME_FIELD.subtract, []
     for day in (first, second):
-        steps = [
+        differences = [
             subtract(later, earlier)
             for earlier, later in pairwise(day)
             if len(earlier) == len(later)
         ]
-        parts.append([np.concatenate(day), np.concatenate(steps or list(day[:1]))])
+        parts.append([np.concatenate(day), np.concatenate(differences or list(day[:1]))])
     # A chi-square test needs several samples per bin.
     bins = BINS if min(len(part) for day in parts for part in day) >= SAMPLES_MIN else BINS // 8
     uniform = [
@@ -184,11 +189,13 @@ def compare_padded_outputs(
     no_repeats = [float(len(np.unique(day[0], axis=0)) == len(day[0])) for day in parts]
     two_sample = [kolmogorov(sample, other) for sample, other in zip(*parts, strict=True)]
     two_sample += [
-        chi_square_two(mine * bins // BINS, other * bins // BINS, bins)
+        chi_square_two(sample_bits * bins // BINS, other * bins // BINS, bins)
         for pair in zip(*parts, strict=True)
-        for mine, other in zip(*(low_and_high(part) for part in pair), strict=True)
+        for sample_bits, other in zip(*(low_and_high(part) for part in pair), strict=True)
     ]
     count = sum(len(part) for part in parts[0])
+    # The labels mean: padded outputs and their differences are uniform, and equally distributed on
+    # both days.
     description = "what opens behind pads, and its changes, are uniform"
     second_description = "what opens behind pads on two days is alike"
     return [
@@ -202,7 +209,7 @@ def compare_padded_outputs(
 def openings(first: PartyView, second: PartyView, n: int) -> list[tuple[Words, Words]]:
     """Return the values that a party can reconstruct in each round, on each of two days.
 
-    All parties' words are combined with the Lagrange coefficients, which opens a sharing, and
+    All parties' messages are combined with the Lagrange coefficients, which opens a sharing, and
     summed directly, which opens a product. Only rounds with equal message sizes on both days are
     compared, because the course of the computation depends on the public outputs.
     """
@@ -210,25 +217,25 @@ def openings(first: PartyView, second: PartyView, n: int) -> list[tuple[Words, W
         PRIME_FIELD.vector([1] * n),
         PRIME_FIELD.vector(lagrange(PRIME_FIELD, list(range(1, n + 1)), 0)),
     ]
-    out = []
-    for task, number, author in first:
-        keys = [(task, number, other) for other in range(n)]
+    pairs = []
+    for task, round_number, author in first:
+        keys = [(task, round_number, other) for other in range(n)]
         sizes = {view[key].size for view in (first, second) for key in keys if key in view}
-        is_whole = all(key in view for view in (first, second) for key in keys)
-        if author or not is_whole or len(sizes) > 1 or sizes.pop() % 2:
+        is_complete = all(key in view for view in (first, second) for key in keys)
+        if author or not is_complete or len(sizes) > 1 or sizes.pop() % 2:
             continue
         messages = [
             np.stack([PRIME_FIELD.from_words(view[key]) for key in keys])
             for view in (first, second)
         ]
-        out += [
+        pairs += [
             (
                 PRIME_FIELD.combine(coefficients, messages[0]),
                 PRIME_FIELD.combine(coefficients, messages[1]),
             )
             for coefficients in weights
         ]
-    return out
+    return pairs
 
 
 def nearness(pairs: Sequence[tuple[Words, Words]]) -> float:
@@ -237,13 +244,13 @@ def nearness(pairs: Sequence[tuple[Words, Words]]) -> float:
     Corresponding values of two days hide similar secrets under independent masks. They are near
     each other if a mask is too short.
     """
-    near = count = 0
-    edge = np.uint64((1 << (127 - NEAR_BITS)) - 1)
+    near_count = count = 0
+    all_ones = np.uint64((1 << (127 - NEAR_BITS)) - 1)
     for sample, other in pairs:
         top = PRIME_FIELD.subtract(sample, other)[:, 1] >> np.uint64(NEAR_BITS - 64)
-        near += int(((top == 0) | (top == edge)).sum())
+        near_count += int(((top == 0) | (top == all_ones)).sum())
         count += len(sample)
-    return float(special.pdtrc(near - 1, NEAR_SHARE * count)) if near else 1.0
+    return float(special.pdtrc(near_count - 1, NEAR_SHARE * count)) if near_count else 1.0
 
 
 def compare_transcripts(role: str, first: PartyView, second: PartyView, n: int) -> FamilyResult:
@@ -261,13 +268,14 @@ def compare_transcripts(role: str, first: PartyView, second: PartyView, n: int) 
     pairs = openings(first, second, n)
     p_values = [nearness(pairs)]
     p_values += [kolmogorov(*pair) for pair in pairs if len(pair[0]) >= ROUND_MIN]
-    nothing = np.zeros((0, 2), np.uint64)
-    sample, other = (np.concatenate([nothing, *(pair[k] for pair in pairs)]) for k in (0, 1))
+    empty = np.zeros((0, 2), np.uint64)
+    sample, other = (np.concatenate([empty, *(pair[k] for pair in pairs)]) for k in (0, 1))
     p_values += [
         chi_square_two(bits, other_bits, BINS)
         for bits, other_bits in zip(low_and_high(sample), low_and_high(other), strict=True)
         if len(bits) >= SAMPLES_MIN
     ]
+    # The label means that the transcripts of both days are equally distributed.
     description = "what is said and opened on two days is alike"
     return FamilyResult(description, role, len(p_values), len(sample), _bonferroni(p_values))
 

@@ -3,6 +3,12 @@
 They use only what a worker holds (H', c', G', h') and what anybody can assume about a site: its
 devices inject or consume, the number of intervals is known, and tariffs are public. Only the audit
 uses them.
+
+In the `masked` scheme, sites hide their ADMM subproblems by a random affine transformation,
+untrusted *workers* solve them, and *validators* check the solutions on a pBFT ledger. H', c', G'
+and h' are the Hessian, linear cost, constraint matrix and bounds after the substitution ``x = N R y
++ x0``, where ``N`` spans the null space of the equality constraints and ``R`` is random. A *decoy*
+is a redundant row that a site adds to G'.
 """
 
 from typing import NamedTuple
@@ -20,7 +26,7 @@ PAIR_TOLERANCE = 1e-8
 
 
 def slacks(problem: MaskedProblem, y: Floats) -> Floats:
-    """Return ``h' - G'y``, (row,): with plain rows exactly ``h - Gx`` for any mask.
+    """Return ``h' - G'y``, (row,): without row scaling exactly ``h - Gx`` for any mask.
 
     ``h' - G'y = (h - G x0) - G N R y = h - G x`` [Laud and Pankova 2013].
     """
@@ -63,7 +69,7 @@ def opposite_pairs(problem: MaskedProblem) -> Pairs:
 
 
 def quadratic_costs(problem: MaskedProblem, basis: Floats, shapes: list[Floats]) -> Floats:
-    """Fit how much of each shape is in H': ``H' = sum_k value_k B' diag(shape_k) B``.
+    """Fit the weights in ``H' = sum_k weight_k B' diag(pattern_k) B``, where ``B`` is the basis.
 
     Parameters
     ----------
@@ -74,14 +80,14 @@ def quadratic_costs(problem: MaskedProblem, basis: Floats, shapes: list[Floats])
     shapes : each (variable,)
         Which variables share one coefficient.
     """
-    parts = [(basis.T * shape) @ basis for shape in shapes]
+    parts = [(basis.T * pattern) @ basis for pattern in shapes]
     columns = np.stack([part.ravel() for part in parts], axis=1)
     return np.asarray(linalg.lstsq(columns, problem.quadratic.ravel())[0])
 
 
 def linear_costs(rest: Floats, basis: Floats, shapes: list[Floats]) -> Floats:
-    """Fit how much of each shape is in c': ``rest = B' sum_k value_k shape_k``."""
-    columns = np.stack([basis.T @ shape for shape in shapes], axis=1)
+    """Fit the weights in ``remainder = B' sum_k weight_k pattern_k``, the unknown part of c'."""
+    columns = np.stack([basis.T @ pattern for pattern in shapes], axis=1)
     return np.asarray(linalg.lstsq(columns, rest)[0])
 
 
@@ -129,7 +135,7 @@ def sparse_relation(directions: Floats, target: int) -> Floats:
     Parameters
     ----------
     directions : (pair, masked)
-        Scaled so that each box has width one.
+        Scaled so that each variable's range has width one.
     target
         The index of the direction whose weight is 1.
     """

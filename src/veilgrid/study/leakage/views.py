@@ -2,6 +2,11 @@
 
 A view is everything that a participant receives or can compute from it: a party's shares of the
 sites' inputs, all its incoming messages, and the public outputs.
+
+In the `sealed` scheme, sites secret-share their data among computing parties, which plan a day by
+ADMM under MPC. A *task* is one of the consecutive MPC computations that make up a day. Private
+outputs are *padded*, that is, opened under a one-time pad of their recipient. The *settlement
+agent* collects and pays out the sites' payments.
 """
 
 from collections.abc import Callable, Sequence
@@ -11,6 +16,7 @@ from typing import Any, Final
 import msgspec
 import numpy as np
 
+from veilgrid.coordination.outcome import Coordination
 from veilgrid.coordination.public.public_day import PublicDay, plans_alone
 from veilgrid.grid.day import Day
 from veilgrid.grid.lindistflow import Limits
@@ -27,10 +33,10 @@ from veilgrid.sealed.scheme import cast_of, coordination_of, step_in_memory
 from veilgrid.secret import Randomness
 
 WORDS_MAX: Final = 1 << 22
-"""The maximum number of received words that are recorded for a party."""
+"""The maximum number of received 64-bit words that are recorded for a party."""
 
 PartyView = dict[tuple[str, int, int], Words]
-"""The recorded words by task, round and sender."""
+"""The recorded message contents by task, round and sender."""
 
 
 OPEN: Final = ("output", "roster")
@@ -46,8 +52,8 @@ class RecordingParty(SealedParty):
     _sessions: dict[bytes, int]
     _kinds: dict[int, str]
 
-    def watch(self) -> None:
-        """Start recording."""
+    def start_recording(self) -> None:
+        """Initialise the recording, which is needed because ``__init__`` has already run."""
         self.words, self._word_count, self._results = {}, 0, set()
         self._sessions, self._kinds = {}, {}
 
@@ -67,20 +73,22 @@ class RecordingParty(SealedParty):
     def _mark_output_rounds(self) -> None:
         """Mark the rounds that open intended outputs, which differ between days by design."""
         for party in (self._inner, self._former):
-            for place, record in party.state.rounds.items() if party is not None else ():
+            for round_number, record in party.state.rounds.items() if party is not None else ():
                 if any(label in record.label for label in OPEN):
-                    self._results.add((party.session, place))  # type: ignore[union-attr]
+                    self._results.add((party.session, round_number))  # type: ignore[union-attr]
 
     def hidden(self) -> PartyView:
         """Return the messages of the rounds that open no output.
 
         Tasks are keyed by their kind and occurrence, so that those of two days can be matched.
         """
-        results = {(self._task_of(session), place) for session, place in self._results}
+        output_rounds = {
+            (self._task_of(session), round_number) for session, round_number in self._results
+        }
         return {
-            (self._kinds.get(task, "-"), place, author): words
-            for (task, place, author), words in self.words.items()
-            if (task, place) not in results
+            (self._kinds.get(task, "-"), round_number, author): content
+            for (task, round_number, author), content in self.words.items()
+            if (task, round_number) not in output_rounds
         }
 
     def _record_kind(self) -> None:
@@ -92,13 +100,13 @@ class RecordingParty(SealedParty):
     def _record_words(self, message: Said, author: NodeId) -> None:
         key = (self._task_of(message.session), message.round, self.agreement.parties.index(author))
         if key not in self.words and self._word_count < WORDS_MAX and message.shared:
-            words = words_of(message.shared)
-            self._word_count += words.size
-            self.words[key] = words
+            content = words_of(message.shared)
+            self._word_count += content.size
+            self.words[key] = content
 
     def _task_of(self, session: bytes) -> int:
-        for number in range(len(self._sessions), self.schedule.task.number + 2):
-            self._sessions[self.agreement.session(number)] = number
+        for task_number in range(len(self._sessions), self.schedule.task.number + 2):
+            self._sessions[self.agreement.session(task_number)] = task_number
         return self._sessions.get(session, -1)
 
     def _forget(self) -> None:
@@ -130,7 +138,7 @@ class RecordedViews:
 
     public: PublicDay
     parties: list[RecordingParty]
-    coordination: Any
+    coordination: Coordination
     degree: int
     tasks: list[tuple[int, str, int]] = field(default_factory=list)
     opened: list[dict[str, Any]] = field(default_factory=list)
@@ -145,13 +153,13 @@ class RecordedViews:
             )
         )
         seen = set()
-        for place in coalition:
-            received = self.parties[place].mailbox(number).received[name]
+        for index in coalition:
+            received = self.parties[index].mailbox(number).received[name]
             for members, seed in received.seeds.items():
                 if members not in seen:
                     seen.add(members)
-                    words = client_words(seed, members, 2 * len(total))
-                    total = PRIME_FIELD.add(total, PRIME_FIELD.from_words(words))
+                    expansion = client_words(seed, members, 2 * len(total))
+                    total = PRIME_FIELD.add(total, PRIME_FIELD.from_words(expansion))
         return np.asarray(total)
 
     def names(self, number: int) -> list[str]:
@@ -174,9 +182,9 @@ def record(
     degree: int = 1,
 ) -> RecordedViews:
     """Run a day and keep everybody's view."""
-    public = PublicDay.of(day, limits)
-    cast = cast_of(
-        public,
+    public_day = PublicDay.of(day, limits)
+    participants = cast_of(
+        public_day,
         dict(enumerate(day.sites)),
         plans_alone(day),
         randomness,
@@ -184,28 +192,30 @@ def record(
         degree=degree,
     )
     parties: list[RecordingParty] = []
-    for machine in cast.machines.values():
+    for machine in participants.machines.values():
         if isinstance(machine, SealedParty):
             machine.__class__ = RecordingParty
-            machine.watch()  # type: ignore[attr-defined]
+            machine.start_recording()  # type: ignore[attr-defined]
             parties.append(machine)  # type: ignore[arg-type]
-    group = cast.group
-    seen: list[tuple[int, str, int]] = []
+    group = participants.group
+    tasks: list[tuple[int, str, int]] = []
 
-    def follow() -> None:
+    def record_task() -> None:
         task = group.schedule.task
-        if not seen or seen[-1][0] != task.number:
-            seen.append((task.number, task.kind, task.iteration))
+        if not tasks or tasks[-1][0] != task.number:
+            tasks.append((task.number, task.kind, task.iteration))
 
-    notices, agent = _Notices(group.handle), cast.machines[AGENT_NODE]
-    group.handle = notices  # type: ignore[method-assign]
-    agent.handle = notices.passing(agent.handle)  # type: ignore[method-assign,assignment]
-    with cast.pool:
-        driven = step_in_memory(cast.machines, follow)
-    plan = coordination_of(day, driven, SITES, public.register.unit)
-    payments = driven.outcomes[AGENT_NODE][0].payments
-    opened = notices.results()
-    return RecordedViews(public, parties, plan, degree, seen, opened, notices.padded, payments)
+    recorder, agent = _Notices(group.handle), participants.machines[AGENT_NODE]
+    group.handle = recorder  # type: ignore[method-assign]
+    agent.handle = recorder.passing(agent.handle)  # type: ignore[method-assign,assignment]
+    with participants.pool:
+        run = step_in_memory(participants.machines, record_task)
+    plan = coordination_of(day, run, SITES, public_day.register.unit)
+    payments = run.outcomes[AGENT_NODE][0].payments
+    public_outputs = recorder.results()
+    return RecordedViews(
+        public_day, parties, plan, degree, tasks, public_outputs, recorder.padded, payments
+    )
 
 
 class _Notices:
@@ -228,14 +238,15 @@ class _Notices:
 
         def handle(event: Event) -> list[Effect]:
             match event:
-                case Received(_, DayOver(task=after, own=own)) if own:
-                    self.padded[after - 1] = {**self.padded.get(after - 1, {}), **own}
+                case Received(_, DayOver() as notice) if notice.own:
+                    last = notice.task - 1
+                    self.padded[last] = {**self.padded.get(last, {}), **notice.own}
             return passed(event)
 
         return handle
 
     def results(self) -> list[dict[str, Any]]:
         return [
-            msgspec.msgpack.decode(result) | {"task": number}
-            for number, result in sorted(self._by_task.items())
+            msgspec.msgpack.decode(result) | {"task": task_number}
+            for task_number, result in sorted(self._by_task.items())
         ]

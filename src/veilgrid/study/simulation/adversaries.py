@@ -1,4 +1,11 @@
-"""Dishonest participants of a masked day, for simulations and attacks [masked 7, 10]."""
+"""Dishonest participants of a masked day, for simulations and attacks [masked 7, 10].
+
+In the `masked` scheme, sites hide their ADMM subproblems by a random affine transformation,
+untrusted *workers* solve them, and *validators* check the solutions on a pBFT ledger. In each step,
+the operator sends prices to the sites, and each site announces the digest of its new transformed
+linear cost, c'. A state machine performs no I/O: ``handle`` takes an event and returns effects,
+which send a message, write to the journal, set a timer or output the outcome.
+"""
 
 from collections.abc import Iterable, Mapping
 from functools import partial
@@ -22,7 +29,7 @@ _WRONG_SOLUTIONS = ("infeasible", "suboptimal", "stale", "unsigned")
 
 
 def cast_of(adversaries: Iterable[Liar]) -> MaskedCast:
-    """Return the factory of each role. Message-level adversaries wrap these machines later."""
+    """Return the factory of each role; adversaries that only alter messages are added later."""
     kinds = {adversary.node: (adversary.kind, adversary.since) for adversary in adversaries}
 
     def validator(me: NodeId, *arguments: Any, **options: Any) -> Validator:
@@ -34,13 +41,15 @@ def cast_of(adversaries: Iterable[Liar]) -> MaskedCast:
             return LyingWorker(me, *arguments, kind=kinds[me][0])
         return Worker(me, *arguments)
 
-    lies = {site: lie for site, lie in kinds.items() if site.startswith("site:")}
-    sites = partial(LyingGroup, lies=lies) if lies else EdgeDevices
+    site_behaviours = {
+        site: behaviour for site, behaviour in kinds.items() if site.startswith("site:")
+    }
+    sites = partial(LyingGroup, lies=site_behaviours) if site_behaviours else EdgeDevices
     return MaskedCast(validator=validator, worker=worker, sites=sites)
 
 
 class FavouringOperator(Operator):
-    """Add a premium (currency per per-unit) to one site's prices, but check at the true ones."""
+    """Add a premium (currency per per-unit) to one site's prices, but certify at the true ones."""
 
     def __init__(self, *arguments: Any, site: str, premium: float, **options: Any) -> None:
         super().__init__(*arguments, **options)
@@ -54,7 +63,7 @@ class FavouringOperator(Operator):
 
 
 class LyingWorker(Worker):
-    """Solve the task, then submit an altered solution with the best possible signature."""
+    """Solve the task, then submit an altered solution with a valid signature, or none."""
 
     def __init__(self, *arguments: Any, kind: str) -> None:
         super().__init__(*arguments)
@@ -62,9 +71,9 @@ class LyingWorker(Worker):
         self._first: dict[str, DenseSolution] = {}
 
     def _prepare_submission(self, task: SolveTask, submission: WorkerSolution) -> WorkerSolution:
-        claim, solution = submission
+        signed_digest, solution = submission
         if self.kind == "unsigned":
-            return WorkerSolution(replace_signature(claim, bytes(64)), solution)
+            return WorkerSolution(replace_signature(signed_digest, bytes(64)), solution)
         return sign_solution(task, self._lie(task.site, solution), self.me, self._solver.signer)
 
     def _lie(self, site: str, solution: DenseSolution) -> DenseSolution:

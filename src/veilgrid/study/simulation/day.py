@@ -1,4 +1,12 @@
-"""Simulate a whole masked day with all its participants and injected faults [masked 10]."""
+"""Simulate a whole masked day with all its participants and injected faults [masked 10].
+
+In the `masked` scheme, sites hide their ADMM subproblems by a random affine transformation,
+untrusted *workers* solve them, and *validators* check the solutions on a pBFT ledger. The
+*operator* coordinates the day, and the *agreement* lists its participants and settings. The *world*
+is the deterministic simulator that runs all their state machines. A *canary* is a recognisable
+secret that must never appear in a message. The adversary ``twins`` runs two copies of a validator
+under one identity, so that it equivocates.
+"""
 
 import hashlib
 import random
@@ -28,8 +36,13 @@ from veilgrid.masked.assembly import (
 )
 from veilgrid.masked.messages import MESSAGES, DayResult, MaskSeed
 from veilgrid.runtime.simulator.adversaries import Replaying, Twins
-from veilgrid.runtime.simulator.checker import Checker, Durability, NoSecretOnWire, Violation
-from veilgrid.runtime.simulator.checker import SameOutcomes as Agreed
+from veilgrid.runtime.simulator.checker import (
+    Checker,
+    Durability,
+    NoSecretOnWire,
+    SameOutcomes,
+    Violation,
+)
 from veilgrid.runtime.simulator.world import MILLISECOND_NS, Build, World
 from veilgrid.secret import Secret, SeededRandomness
 from veilgrid.signature import Signer
@@ -39,6 +52,8 @@ from veilgrid.study.simulation.faults import Faults
 STEP_MAX: Final = 1_500_000
 _POWER_TOLERANCE: Final = 1e-6
 Attest = Callable[[str], tuple[Quote, Assessor | None]]
+"""Returns a process's source of attestation evidence and, for a validator, its verifier."""
+
 PATIENCE: Final = Patience(
     again_ns=1000 * MILLISECOND_NS,
     site_ns=8000 * MILLISECOND_NS,
@@ -121,16 +136,16 @@ def result_of(world: World, agreement: LedgerAgreement) -> DayResult | None:
 
 def agreement_for(day: Day, faults: Faults, *, is_attested: bool = False) -> LedgerAgreement:
     """Name the processes of a simulated day; keys follow from names."""
-    bare = agreement_of(
+    without_keys = agreement_of(
         day,
         validator_count=faults.validators,
         worker_count=faults.workers,
         group_count=faults.site_processes,
         patience=PATIENCE,
     )
-    names = (*bare.validators, *bare.followers)
+    names = (*without_keys.validators, *without_keys.followers)
     keys = {name: _signer(name).verify_key for name in names}
-    return msgspec.structs.replace(bare, keys=keys, is_attested=is_attested)
+    return msgspec.structs.replace(without_keys, keys=keys, is_attested=is_attested)
 
 
 def _signer(name: str) -> Signer:
@@ -142,15 +157,15 @@ def plant_canaries(day: Day, seed: int) -> tuple[Day, dict[str, float]]:
     rng, sites, canaries = random.Random(seed), list(day.sites), dict[str, float]()
     for index in day.flexible:
         site = sites[index]
-        places = [k for k, cost in enumerate(site.linear) if cost != 0.0]
-        if not places:
+        indices = [k for k, cost in enumerate(site.linear) if cost != 0.0]
+        if not indices:
             continue
         linear = site.linear.copy()
         # With a smaller change, a round cost in single precision looks like a field's length
         # prefix.
-        linear[places[0]] *= 1.0 + 1e-5 * (0.5 + rng.random())
+        linear[indices[0]] *= 1.0 + 1e-5 * (0.5 + rng.random())
         sites[index] = replace(site, linear=linear)
-        canaries[f"cost of {site.name}"] = float(linear[places[0]])
+        canaries[f"cost of {site.name}"] = float(linear[indices[0]])
     return replace(day, sites=tuple(sites)), canaries
 
 
@@ -198,23 +213,25 @@ def simulate_day(
     """
     day, costs = plant_canaries(day, seed)
     agreement = agreement_for(day, faults, is_attested=attest is not None)
-    builds = day_builds(day, agreement, seed, faults)
+    factories = day_builds(day, agreement, seed, faults)
     if attest is not None:
         attested_nodes = [*agreement.validators, *agreement.followers[1:]]
         for name in attested_nodes:
-            builds[NodeId(name)] = _add_attestation(builds[NodeId(name)], name, agreement, attest)
+            factories[NodeId(name)] = _add_attestation(
+                factories[NodeId(name)], name, agreement, attest
+            )
     adversaries = {adversary.node for adversary in faults.liar}
     honest = [NodeId(name) for name in agreement.validators if name not in adversaries]
-    honest_sites = [client_of(b) for b in agreement.buses if client_of(b) not in adversaries]
+    honest_sites = [client_of(bus) for bus in agreement.buses if client_of(bus) not in adversaries]
     seeds = MaskSeeds()
     violations: list[str] = []
     checkers: list[Checker] = [
-        Agreed(_sequence, lambda o: (o.digest, o.records), honest),
+        SameOutcomes(_sequence, lambda confirmed: (confirmed.digest, confirmed.records), honest),
         Durability(_promise, _evidence, honest),
         NoSecretOnWire(costs) if costs else Checker(),
         seeds,
     ]
-    world = World(builds, seed, faults.world_weather, messages=MESSAGES, checkers=checkers)
+    world = World(factories, seed, faults.world_weather, messages=MESSAGES, checkers=checkers)
     crashes = _Crashes(faults, agreement.operator)
 
     def is_over(world: World) -> bool:
@@ -265,13 +282,13 @@ class MaskSeeds(Checker):
     def __init__(self) -> None:
         self._seeds: dict[bytes, str] = {}
 
-    def persisted(self, node: NodeId, record: Any) -> None:  # noqa: ARG002 - the hook's form
+    def persisted(self, node: NodeId, record: Any) -> None:  # noqa: ARG002 - the hook's signature
         """Take note of a seed."""
         if isinstance(record, MaskSeed):
             self._seeds[record.seed] = record.site
 
     def sent(self, sender: NodeId, to: NodeId, message: Any, frame: bytes) -> None:
-        """Scan a frame."""
+        """Scan an encoded message for the seeds."""
         for seed, site in self._seeds.items():
             if seed in frame:
                 kind = type(message).__name__
@@ -284,22 +301,22 @@ def day_builds(
     """Return a factory for each machine of a day, including Byzantine ones."""
     limits = Limits.of(day.network)
     keys = {NodeId(name): key for name, key in agreement.keys.items()}
-    lies = {adversary.node: adversary for adversary in faults.liar}
+    adversaries = {adversary.node: adversary for adversary in faults.liar}
     arguments = operator_arguments(day, limits, agreement)
     public = validator_arguments(day, limits, agreement).public
     operator = NodeId(agreement.operator)
-    builds: dict[NodeId, Build] = {
+    factories: dict[NodeId, Build] = {
         operator: lambda records: build_operator(
             operator, arguments, records, _signer(agreement.operator), keys
         )
     }
-    cast = cast_of(faults.liar)
+    roles = cast_of(faults.liar)
 
     def validator(me: NodeId, records: Sequence[Any]) -> Machine:
-        return cast.validator(me, agreement, unpack_public(public), _signer(me), records)
+        return roles.validator(me, agreement, unpack_public(public), _signer(me), records)
 
     def worker(me: NodeId, records: Sequence[Any]) -> Machine:
-        return cast.worker(me, agreement, _signer(me), records)
+        return roles.worker(me, agreement, _signer(me), records)
 
     def group(
         me: NodeId, number: int, group_data: GroupArguments, records: Sequence[Any]
@@ -311,24 +328,24 @@ def day_builds(
             group_data.penalties,
             SeededRandomness(1000 * seed + number),
         )
-        return cast.sites(me, agreement, _signer(me), *site_arguments, records)
+        return roles.sites(me, agreement, _signer(me), *site_arguments, records)
 
     for names, make in ((agreement.validators, validator), (agreement.workers, worker)):
         for me in map(NodeId, names):
-            builds[me] = _add_adversary(partial(make, me), me, agreement, seed, lies)
+            factories[me] = _add_adversary(partial(make, me), me, agreement, seed, adversaries)
     for number, me in enumerate(map(NodeId, dict.fromkeys(agreement.groups.values()))):
-        builds[me] = partial(group, me, number, group_arguments(day, limits, agreement, me))
-    return builds
+        factories[me] = partial(group, me, number, group_arguments(day, limits, agreement, me))
+    return factories
 
 
 def _add_attestation(inner: Build, name: str, agreement: LedgerAgreement, attest: Attest) -> Build:
     """Wrap a state machine so that it requests and presents attestation evidence."""
 
     def build(records: Sequence[Any]) -> Machine:
-        quote, assessor = attest(name)
-        if assessor is None:
+        quote, verifier = attest(name)
+        if verifier is None:
             return Attested(inner(records), NodeId(name), agreement, quote)
-        return AttestingValidator(inner(records), NodeId(name), agreement, quote, assessor)
+        return AttestingValidator(inner(records), NodeId(name), agreement, quote, verifier)
 
     return build
 
@@ -337,17 +354,17 @@ def _add_adversary(
     inner: Build, name: str, agreement: LedgerAgreement, seed: int, lies: dict[str, Any]
 ) -> Build:
     """Wrap a machine in an adversary if its fault is at the message level."""
-    lie = lies.get(name)
-    if lie is None:
+    adversary = lies.get(name)
+    if adversary is None:
         return inner
-    peers = [NodeId(n) for n in (*agreement.validators, *agreement.followers) if n != name]
-    if lie.kind == "silent":
-        return lambda records: SilentSince(inner(records), lie.since)
-    if lie.kind == "replaying":
+    peers = [NodeId(node) for node in (*agreement.validators, *agreement.followers) if node != name]
+    if adversary.kind == "silent":
+        return lambda records: SilentSince(inner(records), adversary.since)
+    if adversary.kind == "replaying":
         rng = random.Random(f"{seed} {name}")
         return lambda records: Replaying(inner(records), rng, peers, 0.05)
-    if lie.kind == "twins":
-        others = [NodeId(n) for n in agreement.validators if n != name]
+    if adversary.kind == "twins":
+        others = [NodeId(node) for node in agreement.validators if node != name]
         middle = len(others) // 2
         rest = [peer for peer in peers if peer not in others]
         sides = ([*others[: middle + 1], *rest, NodeId(name)], [*others[middle:], NodeId(name)])

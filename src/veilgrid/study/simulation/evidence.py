@@ -1,4 +1,9 @@
-"""Valid and invalid attestation evidence for simulated days [masked 10]."""
+"""Valid and invalid attestation evidence for simulated days [masked 10].
+
+A *quote* function returns a process's evidence for a public key and a nonce, and validators verify
+that evidence against a policy. The evidence comes from a software provider, which stands in for
+trusted hardware.
+"""
 
 from collections.abc import Callable, Mapping
 from typing import Final
@@ -29,8 +34,8 @@ def simulate_attestation(
     Parameters
     ----------
     kinds
-        The kind of invalid evidence by process, one of ``EVIDENCE`` of the faults file. All other
-        processes present valid evidence.
+        The kind of invalid evidence by process, one of :data:`.faults.INVALID_EVIDENCE_KINDS`. All
+        other processes present valid evidence.
     validators
         The processes that verify evidence.
     seed
@@ -42,7 +47,7 @@ def simulate_attestation(
         software_roots=(genuine.root_key.hex(),),
         program=(Program(kind="software", measurement=_PROGRAM.hex()),),
     )
-    makers: dict[str, Callable[[], Quote]] = {
+    factories: dict[str, Callable[[], Quote]] = {
         "forged": lambda: quote_by(SoftwareProvider(Secret(bytes(32)), _PROGRAM), _now),
         "expired": lambda: _replaying(quote_by(genuine, lambda: NOW_S - _AGE_S)),
         "replayed": lambda: _replaying(quote_by(genuine, _now)),
@@ -52,7 +57,7 @@ def simulate_attestation(
         ),
         "none": lambda: _nothing,
     }
-    quotes = {name: makers[kind]() for name, kind in kinds.items()}
+    quotes = {name: factories[kind]() for name, kind in kinds.items()}
 
     def attest(name: str) -> tuple[Quote, Assessor | None]:
         quote = quotes.get(name, quote_by(genuine, _now))
@@ -67,19 +72,19 @@ def simulate_attestation(
 def _replaying(quote: Quote) -> Quote:
     """Answer every challenge with evidence for an earlier nonce."""
 
-    def again(public_key: bytes, _nonce: bytes) -> bytes:
+    def replay(public_key: bytes, _nonce: bytes) -> bytes:
         return quote(public_key, bytes(32))
 
-    return again
+    return replay
 
 
 def _foreign(quote: Quote) -> Quote:
-    """Show the evidence of a process with another key."""
+    """Present the evidence of a process with another key."""
 
-    def other(_public_key: bytes, nonce: bytes) -> bytes:
+    def quote_other_key(_public_key: bytes, nonce: bytes) -> bytes:
         return quote(bytes(32), nonce)
 
-    return other
+    return quote_other_key
 
 
 def _nothing(_public_key: bytes, _nonce: bytes) -> bytes:

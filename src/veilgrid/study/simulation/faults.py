@@ -1,4 +1,13 @@
-"""The TOML file that describes the faults of a simulated day, and its validation [masked 10]."""
+"""The TOML file that describes the faults of a simulated day, and its validation [masked 10].
+
+In the `masked` scheme, sites hide their ADMM subproblems by a random affine transformation,
+untrusted *workers* solve them, and *validators* check the solutions on a pBFT ledger.
+
+The fields are the file's keys. ``[weather]`` holds the random network faults and crashes,
+``storm_steps`` is the number of events for which they last, and each ``[[liar]]`` is a Byzantine
+participant. A ``twins`` validator runs two copies under one identity, so that it equivocates. A
+``stale`` worker resubmits its first solution, and a ``falsifying`` site announces a wrong digest.
+"""
 
 from collections.abc import Collection, Iterator
 from typing import Final, Literal
@@ -21,7 +30,17 @@ _SHARES: Final = ("loss", "repeat", "reorder", "clock_skew", "partition", "crash
 
 
 class WeatherFaults(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """``[weather]``: network faults. Keys without a unit are probabilities, or a relative skew."""
+    """``[weather]``: network faults. Keys without a unit are probabilities, or a relative skew.
+
+    Attributes
+    ----------
+    repeat
+        The probability that a message is duplicated.
+    crash, step_crash
+        The probabilities of a crash at each journal write, and after each event.
+    crashed_max, down_max_ms
+        How many processes may be down at once, and for how long.
+    """
 
     loss: float = 0.0
     repeat: float = 0.0
@@ -104,18 +123,18 @@ class Faults(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
     @property
     def world_weather(self) -> Weather:
         """The network faults in the simulator's form."""
-        weather = self.weather
+        settings = self.weather
         return Weather(
-            loss_probability=weather.loss,
-            repeat_probability=weather.repeat,
-            reorder_probability=weather.reorder,
-            delay_max_ns=int(weather.delay_max_ms * MILLISECOND_NS),
-            clock_skew=weather.clock_skew,
-            partition_probability=weather.partition,
-            crash_probability=weather.crash,
-            step_crash_probability=weather.step_crash,
-            crashed_max=weather.crashed_max,
-            down_max_ns=int(weather.down_max_ms * MILLISECOND_NS),
+            loss_probability=settings.loss,
+            repeat_probability=settings.repeat,
+            reorder_probability=settings.reorder,
+            delay_max_ns=int(settings.delay_max_ms * MILLISECOND_NS),
+            clock_skew=settings.clock_skew,
+            partition_probability=settings.partition,
+            crash_probability=settings.crash,
+            step_crash_probability=settings.step_crash,
+            crashed_max=settings.crashed_max,
+            down_max_ns=int(settings.down_max_ms * MILLISECOND_NS),
         )
 
 
@@ -145,8 +164,8 @@ def check_faults(faults: Faults, nodes: Collection[str], buses: Collection[str],
             findings.append(Finding(f"{where}, key down_ms", f"is {crash.down_ms}", "above 0"))
     for number, adversary in enumerate(faults.liar, 1):
         findings += _check_adversary(adversary, nodes, buses, f"{path}, liar {number}")
-    for number, wrong in enumerate(faults.evidence, 1):
-        findings += _check_evidence(wrong, faults, nodes, f"{path}, evidence {number}")
+    for number, evidence in enumerate(faults.evidence, 1):
+        findings += _check_evidence(evidence, faults, nodes, f"{path}, evidence {number}")
     if findings:
         raise ConfigError(findings)
 
@@ -156,7 +175,7 @@ def _check_counts(faults: Faults, path: str) -> Iterator[Finding]:
         problem = (
             f"is {faults.validators}; 3f + 1 validators are needed to tolerate f Byzantine faults"
         )
-        yield Finding(f"{path}, key validators", problem, "take 4")
+        yield Finding(f"{path}, key validators", problem, "use 4, 7, 10 and so on")
     for key in ("workers", "site_processes", "storm_steps"):
         if getattr(faults, key) < 1:
             yield Finding(f"{path}, key {key}", f"is {getattr(faults, key)}", "1 or more")
@@ -179,7 +198,7 @@ def _check_evidence(
     wrong: WrongEvidence, faults: Faults, nodes: Collection[str], where: str
 ) -> Iterator[Finding]:
     if not faults.attested:
-        yield Finding(where, "attestation is not enabled", "put attested = true above it")
+        yield Finding(where, "attestation is not enabled", "set attested = true at the top level")
     if wrong.node not in nodes or wrong.node == "operator":
         problem = f"{wrong.node!r} is not a process that is asked for evidence"
         advice = f"one of {', '.join(sorted({*nodes} - {'operator'}))}"
