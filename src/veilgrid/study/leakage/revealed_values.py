@@ -243,7 +243,7 @@ def attack_losses(
         for name in assumed_voltage
         for b, t, loss in violations[name]
     }
-    linear_flows = flows(tree, *demands)
+    lossless = flows(tree, *demands)
     rows = []
     for bus in range(len(day.sites)):
         parent = int(tree.parent[bus])
@@ -256,10 +256,7 @@ def attack_losses(
             np.sqrt(np.maximum(np.abs(loss_differences), 0.0) / max(squared_impedance, 1e-300))
             * base
         )
-        truth = (
-            np.hypot(linear_flows.active[bus, intervals], linear_flows.reactive[bus, intervals])
-            * base
-        )
+        truth = np.hypot(lossless.active[bus, intervals], lossless.reactive[bus, intervals]) * base
         quantity = "what its branch carries"
         target = Target(quantity, bus, "", np.arange(len(intervals)), truth, "MVA", 1.0)
         method = f"differences of losses at both ends of site {day.sites[bus].name}'s branch"

@@ -295,7 +295,7 @@ def _attack_linkability(
     """
     audited_site = day.sites[site]
     length = sum(Shape.of(audited_site).bid_parts.values())
-    register, standalone_plans = views.public.register, plans_alone(day)
+    register, standalone = views.public.register, plans_alone(day)
     keys = Keys.drawn(len(views.parties), len(day.sites), randomness)
     name = client_of(site, BID)
     correction = views.parties[0].mailbox(0).received[name].submission.correction
@@ -311,7 +311,7 @@ def _attack_linkability(
         resubmission = submit(
             b"another day",
             client_of(bus, BID),
-            [int(value) for value in bid_of(candidate, register.unit, standalone_plans[bus])],
+            [int(value) for value in bid_of(candidate, register.unit, standalone[bus])],
             degree=views.degree,
             box_keys=[bytes(key.public_key) for key in keys.boxes],
             signer=keys.sites[bus].signer,
