@@ -187,4 +187,4 @@ def test_committee_check_names_a_malformed_line(line: str, tmp_path: Path, capsy
         folder / "deployment.toml",
     )
     assert code == 1
-    assert "line 1: is no signed figure" in out
+    assert "line 1: is not a signed result" in out

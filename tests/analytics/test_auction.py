@@ -86,7 +86,7 @@ ORDERS = st.lists(
 @given(orders=ORDERS)
 @settings(max_examples=300, deadline=None)
 def test_the_uniform_price_trades_the_optimum_and_harms_nobody(orders: list[Order]) -> None:
-    """Any file: one bidder, no crossing, ties, zero quantities, prices far apart."""
+    """Generated books include one bidder, no crossing, ties, zero quantities and wide gaps."""
     cleared, traded = played(orders, UNIFORM)
     is_buy = np.array([order[2] for order in orders])
     ticks = np.array([order[0] for order in orders])
@@ -121,7 +121,7 @@ def _check_trades(cleared: Cleared, traded: np.ndarray, orders: list[Order]) -> 
 def test_under_trade_reduction_misreporting_the_price_of_a_single_unit_does_not_pay(
     orders: list[Order], place: int, tick: int
 ) -> None:
-    """Truth is a best answer: the reason for giving up the marginal trade."""
+    """Truthful bidding is a best response, which is why the marginal trade is given up."""
     units = [(price, 1, buys) for price, _, buys in orders]
     place %= len(units)
     true, _, buys = units[place]
@@ -135,7 +135,7 @@ def test_under_trade_reduction_misreporting_the_price_of_a_single_unit_does_not_
 
 
 def test_two_buyers_and_two_sellers_by_hand() -> None:
-    """Merged prices 2, 4, 8, 10: between 4 and 8 all trade; at 8 only those better do."""
+    """With the prices 2, 4, 8 and 10, all trade between 4 and 8; at 8 only better orders do."""
     orders = [(10, 1, True), (8, 1, True), (2, 1, False), (4, 1, False)]
     cleared, traded = played(orders, UNIFORM)
     assert (cleared.low, cleared.high, cleared.price) == (4, 8, 6)
@@ -176,13 +176,13 @@ def test_a_split_is_exact_and_nobody_gets_more_than_asked(
 
 @pytest.mark.parametrize("kind", ["market", "prices", "capacity", "refresh"])
 def test_three_parties_compute_the_cleartext_result(kind: str) -> None:
-    """Intake, check of every input and all rounds, on shares."""
+    """Input agreement, validation and all communication rounds run on shares."""
     work = MarketWorkload(kind, 200)
     assert opened(work) == [expected(work)] * 3
 
 
 def test_an_order_that_is_not_valid_is_left_out_on_shares() -> None:
-    """A quantity beyond its cap at the price digit would otherwise move the price of all."""
+    """A quantity above its cap in the first digit's vector would otherwise move the price."""
     work = MarketWorkload("market", 40)
     layout, inputs = inputs_of(work)
     best = RADIX - 1 if orders_of(work.count)[2][3] else 0
@@ -223,7 +223,7 @@ def test_the_reported_optimum_is_that_of_a_plain_auction(orders: list[Order]) ->
 
 
 def test_trade_reduction_loses_the_documented_share_of_welfare() -> None:
-    """By design: an order that does not trade sets the price. The page has 200 markets a row."""
+    """An order that does not trade sets the price. The manual uses 200 markets per row."""
     rows = {count: row_of(count, 60) for count in (2, 10, 29)}
     assert 0.4 < rows[2][0] < 0.65
     assert 0.92 < rows[10][0] < 0.97

@@ -1,4 +1,4 @@
-"""Dispatchable capacity against exact convolution, and against devices that would cheat."""
+"""Firm capacity against exact convolution, and against malicious devices."""
 
 import os
 import subprocess
@@ -30,7 +30,7 @@ from veilgrid.mpc.inputs.batch import plain_batch
 
 
 def exact_masses(units: np.ndarray, failure: np.ndarray) -> np.ndarray:
-    """Probabilities of the sum of capacities that are whole numbers of units."""
+    """Return the distribution of the sum of capacities that are integer multiples of a unit."""
     masses = np.zeros(int(units.sum()) + 1)
     masses[0] = 1.0
     for unit, p in zip(units, failure, strict=True):
@@ -41,7 +41,7 @@ def exact_masses(units: np.ndarray, failure: np.ndarray) -> np.ndarray:
 
 
 def exact(units: np.ndarray, history: FailureModel, miss: float) -> tuple[int, float]:
-    """Return the largest sum that is missed with at most ``miss``, and the mean of the worst."""
+    """Return the quantile at the shortfall probability ``miss``, and the mean below it."""
     masses = sum(
         weight * exact_masses(units, row)
         for weight, row in zip(history.weights, history.failure, strict=True)
@@ -75,7 +75,7 @@ def shocked(rng: np.random.Generator, count: int) -> FailureModel:
 def test_capacity_is_the_exact_quantile_to_a_thousandth(
     kind: str, count: int, confidence: float
 ) -> None:
-    """An operator would promise what is not there, or leave paid-for power unused."""
+    """With a wrong quantile, an operator would overcommit or leave available power unused."""
     rng = np.random.default_rng([count, ord(kind[0])])
     draws = {
         "equal": np.full(count, 50),
@@ -103,7 +103,7 @@ def test_capacity_is_the_exact_quantile_to_a_thousandth(
 def test_the_certified_bound_never_exceeds_the_exact_quantile(
     units: list[int], failures: list[float], shock: float, confidence: float
 ) -> None:
-    """What is sold as proved would be an approximation that can break."""
+    """The certified bound must never exceed the exact quantile."""
     sizes = np.array(units)
     base = np.array(failures[: len(units)])
     both = np.stack([base, np.minimum(base + shock, 1.0)])
@@ -127,7 +127,7 @@ def test_certified_stays_below_when_failure_probabilities_are_all_different() ->
 
 
 def test_the_capacity_of_equal_batteries_is_exact() -> None:
-    """Three of 10 kW that fail once in ten: worked by hand.
+    """Three devices of 10 kW that each fail with probability 0.1, computed analytically.
 
     P(none) = 0.001, P(at most one) = 0.028, P(at most two) = 0.271.
     """
@@ -161,7 +161,7 @@ def test_the_independent_model_promises_too_much_under_a_common_shock() -> None:
 
 
 def test_coverage_with_common_shocks_passes_kupiec() -> None:
-    """Thirty days of quarter-hours: shortfalls come as often as promised, no more, no less."""
+    """Over thirty days of quarter-hours, shortfalls occur with the stated probability."""
     rng = np.random.default_rng(2026)
     count, intervals, confidence = 400, 2880, 0.99
     units, history = rng.integers(30, 120, count), shocked(rng, count)
@@ -178,7 +178,7 @@ def test_coverage_with_common_shocks_passes_kupiec() -> None:
 
 
 def test_changed_devices_replace_their_old_inputs_only() -> None:
-    """A refresh each second must give what a full round would give."""
+    """An incremental refresh must give the same result as a full round."""
     rng = np.random.default_rng(3)
     before = rng.uniform(3, 12, 60)
     changed = np.array([4, 17, 59])
@@ -201,7 +201,7 @@ def test_changed_devices_replace_their_old_inputs_only() -> None:
 
 
 def test_a_device_cannot_send_moments_that_contradict_each_other() -> None:
-    """Two bins at once, a part beyond its bin, a fill in another bin: all are refused."""
+    """Two bins at once, an offset beyond its bin and an offset in another bin are rejected."""
     bins = bins_of(1.0, 10.0)
     layout = bins.layout()
     honest = bins.encode(np.array([4.0, 4.0, 4.0, 4.0]))
@@ -262,7 +262,7 @@ print(found.hexdigest())
 
 
 def test_tables_applied_to_shares_are_the_same_on_every_processor() -> None:
-    """A party whose library rounds otherwise would be taken for a cheater."""
+    """A party whose math library rounds differently would be taken for malicious."""
     plain = {name: text for name, text in os.environ.items() if name != "GLIBC_TUNABLES"}
     older = plain | {"GLIBC_TUNABLES": "glibc.cpu.hwcaps=-AVX2,-FMA,-AVX2_Usable,-FMA_Usable"}
     printed = {

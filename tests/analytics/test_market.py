@@ -59,7 +59,7 @@ def refused(*arguments: object, verb: Any = market) -> str:
 
 
 def neighbours(count: int, seed: int = 1, size: float = 4.0) -> list[Line]:
-    """As many buyers as sellers, with usual households' prices in ct/kWh and quantities in kWh."""
+    """Return as many buyers as sellers, with typical household prices in ct/kWh and kWh."""
     rng = np.random.default_rng(seed)
     buys = [
         (f"b{k}", "buy", round(rng.normal(24, 4), 2), round(rng.uniform(0.5, size), 2))
@@ -97,11 +97,11 @@ def best_welfare(lines: Sequence[Line]) -> float:
     return total
 
 
-# -- the verb ---------------------------------------------------------------------------
+# -- the command ---------------------------------------------------------------------------
 
 
 def test_two_buyers_and_two_sellers_by_hand(tmp_path: Path) -> None:
-    """Below thirty a side 8 is the price, because the second buyer does not trade."""
+    """With fewer than thirty per side the price is 8, because the second buyer does not trade."""
     lines = [("a", "buy", 10, 1), ("b", "buy", 8, 1), ("c", "sell", 2, 1), ("d", "sell", 4, 1)]
     report = called(written(tmp_path, lines))
     assert (report["rule"], report["price"], report["volume"]) == ("trade-reduction", 8, 1)
@@ -355,7 +355,7 @@ def test_trades_that_the_network_carries_pass_the_check(tmp_path: Path) -> None:
 
 
 def test_trades_beyond_a_rating_are_cleared_again_by_zone(tmp_path: Path) -> None:
-    """The farm offers more than its branch of 2 MVA carries: it has to trade with its like."""
+    """The farm offers more than its 2 MVA branch carries, so it must trade within its zone."""
     lines = [
         ("a", "buy", 60, 5, "mill"),
         ("b", "sell", 40, 5, "farm"),
@@ -402,7 +402,7 @@ def test_zones_are_subtrees() -> None:
     assert zones[names.index("farm")] == 2
 
 
-# -- the verb on fleets ---------------------------------------------------------------------------
+# -- the capacity command ----------------------------------------------------------------------
 
 
 def fleet(folder: Path, lines: Sequence[str], header: str) -> Path:

@@ -59,7 +59,7 @@ def columns(orders: list[Order]) -> tuple[Any, Any, Any, Any]:
 def test_allocations_equal_the_cleartext_allocation(
     orders: list[Order], rule: str, digits: int
 ) -> None:
-    """Nobody gets more than that by a step, and no side more than the volume."""
+    """No order exceeds its exact allocation by more than a unit, and no side exceeds the volume."""
     ticks, sizes, is_buy, weights = columns(orders)
     layout, mpc = layout_of(np.maximum(sizes, 1), digits), Plain()
     batch = plain_batch(mpc, layout, encode(layout, ticks, sizes))
@@ -79,7 +79,7 @@ def test_allocations_equal_the_cleartext_allocation(
 
 @pytest.mark.parametrize("rule", [UNIFORM, REDUCTION])
 def test_a_committee_opens_price_and_volume_and_each_owner_its_award(rule: str) -> None:
-    """Quantities above and at the price would tell what stands there; they stay shared."""
+    """The quantities above and at the price would reveal orders, so they are not opened."""
     orders = [
         (200, 4, True, 1),
         (90, 2, True, 1),
@@ -121,7 +121,7 @@ def test_a_committee_opens_price_and_volume_and_each_owner_its_award(rule: str) 
 
 
 def test_a_private_output_is_hidden_from_all_others_and_cannot_be_forged() -> None:
-    """The published number is the award plus the owner's pad; one lying party is outvoted."""
+    """The published value is the allocation plus the pad; one malicious party is outvoted."""
     orders = [(9, 7, True, 1), (3, 7, False, 1), (2, 5, True, 1)]
     ticks, sizes, is_buy, weights = columns(orders)
     layout, names = layout_of(7, 1), ["a", "b", "c"]
@@ -147,7 +147,7 @@ def test_a_private_output_is_hidden_from_all_others_and_cannot_be_forged() -> No
 
 
 def test_a_client_without_a_readable_input_has_no_pad_and_no_output() -> None:
-    """Without a pad a number would open to everybody; zero is told in its place."""
+    """Without a pad the allocation would be public, so zero is opened instead."""
     ticks, sizes, _, _ = columns([(1, 3, True, 1), (1, 3, True, 1)])
     layout, mpc = layout_of(7, 1), Plain()
     batch = plain_batch(mpc, layout, encode(layout, ticks, sizes))
@@ -161,7 +161,7 @@ def test_a_client_without_a_readable_input_has_no_pad_and_no_output() -> None:
 
 
 def test_the_command_reports_the_quantity_that_each_bidder_opened(tmp_path: Any) -> None:
-    """Money is computed for exact quantities; both differ by less than a step an order."""
+    """Payments use the exact quantities, which differ from the opened ones by less than a unit."""
     rng = np.random.default_rng(4)
     rows = ["participant,side,price,quantity"]
     for k in range(80):

@@ -163,7 +163,7 @@ def test_a_round_that_ends_twice_counts_once_and_a_failed_one_changes_nothing(
 
 
 def test_a_full_disk_is_reported_and_the_previous_round_stays(tmp_path: Path) -> None:
-    """SQLite rolls back by itself then; a second rollback must not hide what happened."""
+    """SQLite has then rolled back already, and a second rollback must not mask the error."""
     with MarketHistory(tmp_path / "h.sqlite") as history:
         history.complete(history.reserve("a.csv"), {}, ["a"], [], {"a": 0.5})
         number = history.reserve("b.csv")
@@ -192,7 +192,7 @@ with MarketHistory(sys.argv[1]) as history:
 
 
 def test_killed_at_any_moment_the_weights_are_those_of_one_whole_round(tmp_path: Path) -> None:
-    """SIGKILL while rounds are written: weights, members and flags agree, no number twice."""
+    """After SIGKILL during a write, weights, members and flags agree and no number is reused."""
     path, completed = tmp_path / "h.sqlite", 0
     for pause in (0.0, 0.011, 0.023, 0.037, 0.05):
         writer = subprocess.Popen(
@@ -220,7 +220,7 @@ def test_killed_at_any_moment_the_weights_are_those_of_one_whole_round(tmp_path:
 def test_whatever_the_bids_a_committee_harms_nobody_and_trades_the_optimum(
     tmp_path_factory: pytest.TempPathFactory, data: st.DataObject
 ) -> None:
-    """The verb on generated files: ties, curves, zero quantities, weights, both rules."""
+    """The command handles generated files with ties, curves, zeros, weights and both rules."""
     count = data.draw(st.sampled_from([3, 31]))
     price = st.one_of(st.integers(15, 25), st.floats(-50, 150).map(lambda x: round(x, 3)))
     size = st.one_of(st.just(0), st.floats(0.01, 5).map(lambda x: round(x, 3)))
@@ -255,7 +255,7 @@ def test_whatever_the_bids_a_committee_harms_nobody_and_trades_the_optimum(
 
 @pytest.mark.parametrize(("count", "rule"), [(29, "trade-reduction"), (30, "uniform-price")])
 def test_the_rule_changes_at_thirty_bidders_per_side(tmp_path: Path, count: int, rule: str) -> None:
-    """Buyers are fewer here; what trade reduction costs is told beside what was possible."""
+    """With few buyers, the welfare under trade reduction is reported next to the optimum."""
     lines = [f"b{k},buy,{30 + k if k < 20 else 5},1" for k in range(count)]
     lines += [f"s{k},sell,{10 if k < 20 else 70},1" for k in range(40)]
     path = tmp_path / "bids.csv"

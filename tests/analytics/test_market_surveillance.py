@@ -42,7 +42,7 @@ STEP = 1e-6
 
 
 def book_of(orders: list[tuple[int, bool, int, int, int]]) -> OrderBook:
-    """Return orders (owner, side, tick, quantity, capability or -1) as a book of whole steps."""
+    """Return a fixed-point book of orders (owner, side, tick, quantity, capability or -1)."""
     owners, sides, ticks, sizes, able = (
         np.array([order[k] for order in orders], np.int64) for k in range(5)
     )
@@ -91,7 +91,7 @@ ORDERS = st.lists(
 def test_flags_and_caps_of_any_orders_equal_those_in_the_clear(
     orders: list[tuple[int, bool, int, int, int]], rule: str
 ) -> None:
-    """Curves of several rows, nobody, ties, zero quantities, proved and unproved ones."""
+    """Books include bid curves, no orders, ties, zeros, and verified and unknown capabilities."""
     book, mpc = book_of(orders), Plain()
     ticks, weights = book.prices.astype(np.int64), np.ones(len(orders), np.int64)
     layout = layout_of(2**17 - 1, 2)
@@ -119,7 +119,7 @@ def test_flags_and_caps_of_any_orders_equal_those_in_the_clear(
 def test_borderline_outliers_are_the_same_on_shares(
     steps: list[int], last: int, proof: int
 ) -> None:
-    """Sizes a quarter of an octave apart, one near the limit; who has a proof is not named."""
+    """Sizes are a quarter octave apart, one near the threshold; a verified one is not flagged."""
     sizes = [round(64 * 2 ** (step / 4)) for step in [*steps, last]]
     book = book_of(
         [(k, True, 5, size, proof if k == len(steps) else -1) for k, size in enumerate(sizes)]
@@ -138,7 +138,7 @@ def test_borderline_outliers_are_the_same_on_shares(
 def test_withholding_is_less_than_half_of_what_a_seller_can_supply(
     offered: int, limit: int, kinds: set[str], rule: str
 ) -> None:
-    """At exactly half it is not named; nor is one whose price is too high to gain."""
+    """A seller is not flagged at exactly half, or if its price is too high to trade."""
     for asked, expected in ((limit, kinds), (200, set())):
         orders = [(k, True, 100 + k, 50, -1) for k in range(6)]
         orders += [(10 + k, False, 10 + k, 50, -1) for k in range(6)]
@@ -172,7 +172,7 @@ LABELLED = [
 
 @pytest.mark.parametrize("count", [60, 240])
 def test_a_committee_flags_labelled_manipulations_and_opens_nothing_more(count: int) -> None:
-    """More participants than are drawn, too; what opens before clearing are bits of flags."""
+    """With more participants than are sampled, only flag bits are opened before clearing."""
     book = book_of([*neighbours(count, 3), *(order[:5] for order in LABELLED)])
     ticks = book.prices.astype(np.int64)
     weights = np.ones(len(ticks), np.int64)
@@ -222,7 +222,7 @@ def test_the_sample_does_not_depend_on_quantities() -> None:
 def test_the_size_profile_is_the_median_and_the_median_deviation_of_logarithms(
     sizes: list[int],
 ) -> None:
-    """Beside floating point, where all sizes are within the classes."""
+    """The integer rule agrees with floating point if all sizes are within the classes."""
     profile = compute_profile(sizes, 0, 1)
     mean = sum(sizes) / len(sizes)
     if not mean or min(sizes) < mean * 2**-11.5:
@@ -255,7 +255,7 @@ def test_the_cap_is_twice_the_median_participant_within_one_class() -> None:
 
 
 def test_a_spoof_does_not_coarsen_the_resolution() -> None:
-    """One order of 1e9 beside neighbours of 2 kWh: they keep a step of a millionth."""
+    """Next to one order of 1e9, orders of 2 kWh keep a resolution of a millionth."""
     count = 80
     names = [f"h{k}" for k in range(count)] + ["spoof"]
     sides = np.array([k % 2 == 0 for k in range(count)] + [True])

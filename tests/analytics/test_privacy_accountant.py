@@ -42,7 +42,7 @@ Outcomes = npt.NDArray[Any]
 def test_epsilon_agrees_with_dp_accounting(
     sigma: float, sensitivity: int, count: int, delta: float
 ) -> None:
-    """Too small an epsilon would be a broken promise, too large one wasted accuracy."""
+    """Too small an epsilon would break the guarantee, and too large a one would waste accuracy."""
     pytest.importorskip("dp_accounting", reason="needs the extra veilgrid[dev]")
     from dp_accounting.pld import privacy_loss_distribution as peer
 
@@ -96,7 +96,7 @@ def test_skellam_of_two_releases_is_never_below_the_published_bound_by_much() ->
 
 
 def test_composition_is_the_convolution() -> None:
-    """Two releases at once, by hand: every pair of outcomes."""
+    """The composition of two releases is checked by enumerating every pair of outcomes."""
     loss = gaussian_loss(3.0, 2)
     both = compose([(loss, 2)])
     pairs = np.add.outer(loss.losses(), loss.losses()).ravel()
@@ -117,7 +117,7 @@ def test_the_least_noise_meets_the_guarantee_and_a_little_less_breaks_it(
 
 
 def test_the_least_noise_is_that_of_the_continuous_gaussian() -> None:
-    """At 100 steps the lattice is no longer felt."""
+    """At a scale of 100 units, the effect of discretisation is negligible."""
     ratio = sigma_for("gaussian", 1.0, 1e-6, 100) / 100
     assert normal_delta(ratio, 1.0) == pytest.approx(1e-6, rel=0.01)
 
@@ -149,10 +149,10 @@ EPSILON, DELTA, SAMPLES, SENSITIVITY = 1.0, 1e-4, 500_000, 24
 
 
 def told_apart(truth: Outcomes, other: Outcomes, epsilon: float, delta: float) -> bool:
-    """Say whether some event betrays which neighbour it was, with less than 1e-6 of error.
+    """Return whether an event distinguishes the neighbours, with an error rate below 1e-6.
 
-    Half of the outcomes chooses the event, the other half judges it. Outcomes are sorted into
-    cells by size and, for floating-point numbers, by the place of their last bit.
+    Half of the outcomes select the event, and the other half test it. Outcomes are sorted into
+    cells by size and, for floating-point numbers, by the position of their lowest set bit.
     """
     half = truth.size // 2
     cells = [_cells(sample) for sample in (truth, other)]
@@ -212,7 +212,7 @@ def test_half_of_the_noise_is_detected(kind: str) -> None:
 
 
 def test_textbook_laplace_noise_is_detected_by_its_last_bits() -> None:
-    """Correct on paper, at epsilon 1; in floating point most results show what they hide."""
+    """The mechanism has epsilon 1 in theory, but its floating-point results leak the input."""
     generator = np.random.default_rng(5)
 
     def release(value: float) -> Outcomes:

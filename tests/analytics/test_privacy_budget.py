@@ -41,7 +41,7 @@ def spent(path: Path, day: str = DAY) -> int:
 
 
 def test_a_repeated_query_gets_the_same_answer_at_no_cost(tmp_path: Path) -> None:
-    """A second draw of noise would let the asker average it away."""
+    """A second noise sample would let the caller average the noise away."""
     path = tmp_path / "budget"
     assert ask(path, "mean of june", answering("7.25")) == b"7.25"
     assert ask(path, "mean of june", never) == b"7.25"
@@ -62,7 +62,7 @@ def test_a_spent_budget_rejects_before_anything_is_computed(tmp_path: Path) -> N
 
 
 def test_many_small_releases_compose_better_than_their_sum(tmp_path: Path) -> None:
-    """96 releases whose epsilons add up to 6 fit a budget of 1, and one more of a size does not."""
+    """96 releases whose epsilons sum to 6 fit a budget of 1, and a further large one does not."""
     small = Charge("gaussian", 414.5, 10)
     with open_budget(tmp_path / "budget", *LIMITS) as ledger:
         for slot in range(96):
@@ -74,7 +74,7 @@ def test_many_small_releases_compose_better_than_their_sum(tmp_path: Path) -> No
 
 
 def test_a_failed_computation_stays_charged(tmp_path: Path) -> None:
-    """Parties may have opened the figure before they failed."""
+    """The parties may have opened the result before they failed."""
     path = tmp_path / "budget"
 
     def fails() -> bytes:
@@ -89,7 +89,7 @@ def test_a_failed_computation_stays_charged(tmp_path: Path) -> None:
 
 @pytest.fixture
 def memory_path(tmp_path: Path) -> Iterator[Path]:
-    """A folder in memory where there is one: ten thousand syncs of a disk take minutes."""
+    """Use a folder in memory if there is one, because ten thousand disk syncs take minutes."""
     memory = Path("/dev/shm")  # noqa: S108
     if not (memory.is_dir() and os.access(memory, os.W_OK)):
         yield tmp_path
@@ -201,7 +201,7 @@ print(json.dumps({"told": told, "own": own}))
 
 
 def test_two_processes_share_one_budget(tmp_path: Path) -> None:
-    """Same questions at the same time: one answer each, and together no more than allowed."""
+    """Concurrent identical queries get one answer each and stay within the budget."""
     path = tmp_path / "budget"
     children = [
         subprocess.Popen(

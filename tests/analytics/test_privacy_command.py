@@ -93,7 +93,7 @@ def test_a_budget_gives_the_same_value_again_and_then_rejects(tmp_path: Path) ->
 
 
 def test_releases_share_a_guarantee(tmp_path: Path) -> None:
-    """Three of three fit the day, a fourth does not."""
+    """Three releases fit the day's budget, and a fourth does not."""
     privacy = PrivacySettings(epsilon=1.0, delta=1e-6, releases=3, budget=tmp_path / "b", day="d")
     for function in ("sum", "mean", "weighted-mean"):
         report, _ = released(function, privacy, 12)
@@ -131,7 +131,7 @@ def test_a_report_is_plain_json() -> None:
 def test_the_command_prints_the_error_before_and_the_guarantee_with_the_result(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """Through the command itself: keys, files, the second call, the refusal."""
+    """The command's JSON keys, files, repeated call and rejection are checked end to end."""
     path = tmp_path / "readings.csv"
     rows = [f"canary{k},{2 + k % 5},household,0,10" for k in range(20)]
     path.write_text("\n".join(["source,value,tier,lower,upper", *rows]) + "\n")
@@ -167,7 +167,7 @@ def test_the_command_prints_the_error_before_and_the_guarantee_with_the_result(
 
 
 def test_the_budget_chart_ends_at_the_spent_epsilon() -> None:
-    """A dozen points, the last of which is all that counts; rising all the way."""
+    """The spending curve has a dozen increasing points and ends at the total."""
     from veilgrid.report.dp_page import _spent
 
     budget = Budget(BudgetTerms(10.0, 1e-6, bytes(16)))

@@ -35,7 +35,7 @@ def test_the_root_squared_is_the_matrix_of_running_totals() -> None:
 
 @pytest.mark.parametrize("block", [1, 7, 40])
 def test_the_norm_is_that_of_the_worst_day(block: int) -> None:
-    """Every start of the day and random changes within it: none moves more than was said."""
+    """For every start of the day, random changes stay within the stated sensitivity."""
     generator = np.random.default_rng(1)
     root = toeplitz(square_root(40))
     limit = column_norm(square_root(40), block)
@@ -85,7 +85,7 @@ def test_published_totals_have_the_error_that_was_printed(way: str) -> None:
 def test_the_change_by_one_day_is_within_the_calibrated_sensitivity(
     intervals: int, block: int
 ) -> None:
-    """With the rounding on shares that is really done, not with real numbers."""
+    """The check uses the actual rounding on shares, not real numbers."""
     generator = np.random.default_rng(3)
     plan = plan_feed(PROMISE, intervals, 900, block=block, way="factor")
     matrix = toeplitz(plan.column).astype(object)

@@ -31,7 +31,7 @@ def feed_of(way: str, intervals: int, per_day: int, sensitivity: int = 900) -> F
 
 
 def coarse(feed: Feed, readings: Any) -> Any:
-    """What is opened but for its noise, with the rounding that is really done."""
+    """Return the opened values without noise, with the actual rounding."""
     count = len(readings)
     column = feed.plan.column
     rows = [sum(column[i - j] * int(readings[j]) for j in range(i + 1)) for i in range(count)]
@@ -43,7 +43,7 @@ def coarse(feed: Feed, readings: Any) -> Any:
 def test_the_charge_of_a_feed_covers_a_device_and_a_day(
     way: str, intervals: int, per_day: int
 ) -> None:
-    """The change by any day of any device is no longer than what the ledger counted."""
+    """No device's change on any day exceeds the L2 sensitivity that the budget was charged."""
     feed = feed_of(way, intervals, per_day)
     charge = feed.charge()
     assert compose_charges([charge]).delta(PROMISE.epsilon) <= PROMISE.delta
@@ -64,7 +64,7 @@ def test_the_charge_of_a_feed_covers_a_device_and_a_day(
 def in_the_clear(
     round_: Any, committee: Any, inputs: Any, *, processes: bool = False
 ) -> SecureResult:
-    """Run the round on plain numbers, noise and all; as fast as tests need it."""
+    """Run the round with its noise in cleartext, which is faster."""
     del processes
     mpc = Plain(int.from_bytes(committee.randomness.octets(4), "little"))
     names = list(inputs)
@@ -108,7 +108,7 @@ def options(tmp_path: Path, intervals: int = 6) -> list[str]:
 def test_a_feed_grows_keeps_its_releases_and_is_charged_once(
     tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Totals within their noise; old numbers for ever; the day's budget is gone for others."""
+    """Totals are within their noise, releases never change, and the day's budget is spent."""
     monkeypatch.setattr(run_continual, "run_round", in_the_clear)
     more = options(tmp_path)
     path = written(tmp_path / "a.csv", [1, 2])
@@ -209,7 +209,7 @@ main(sys.argv[1:])
 def test_a_process_killed_between_reserving_and_releasing_is_counted(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """Then a real round over shares publishes the interval; both draws are in the ledger."""
+    """A real round on shares then publishes the interval, and both attempts are charged."""
     path = written(tmp_path / "a.csv", [1])
     more = [*options(tmp_path), "--daily-epsilon", "1.5"]
     child = subprocess.run(

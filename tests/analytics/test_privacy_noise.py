@@ -33,7 +33,7 @@ def gaussian_pmf(sigma: float, values: Draws) -> npt.NDArray[np.float64]:
 
 
 def p_value(draws: Draws, pmf: Callable[[Draws], npt.NDArray[np.float64]]) -> float:
-    """Chi-square over single values, tails put together until at least 20 are expected."""
+    """Run a chi-square test, pooling the tails until at least 20 samples are expected."""
     low, high = int(draws.min()), int(draws.max())
     values = np.arange(low, high + 1)
     expected = pmf(values) * draws.size
@@ -54,7 +54,7 @@ def p_value(draws: Draws, pmf: Callable[[Draws], npt.NDArray[np.float64]]) -> fl
 
 @pytest.mark.parametrize("sigma", [0.7, 4.2, 90.0])
 def test_a_million_table_draws_are_discrete_gaussian(sigma: float) -> None:
-    """The committee's table, 62 bits: a wrong limit anywhere would show in one of the cells."""
+    """A wrong threshold in the committee's 62-bit table would show in one of the cells."""
     lowest, limits = noise.gaussian_steps(sigma)
     scaled = [limit << 2 for limit in limits] + [2**64]
     draws = sample_from_table(SeededRandomness(1), lowest, scaled, 64, MILLION)
@@ -70,7 +70,7 @@ def test_a_million_skellam_draws_pass_chi_square(variance: Fraction) -> None:
 
 @pytest.mark.parametrize("variance", [Fraction(1, 4), Fraction(18, 1), Fraction(10**9, 7)])
 def test_rejection_draws_the_same_distribution_as_the_table(variance: Fraction) -> None:
-    """Two derivations that share no line: exact rejection, and a table of sums."""
+    """Two independent implementations agree: exact rejection sampling and a CDF table."""
     draws = np.array(discrete_gaussian(SeededRandomness(3), variance, 20_000))
     sigma = float(variance) ** 0.5
     if sigma < 100:
@@ -96,7 +96,7 @@ def test_poisson_limits_agree_with_scipy_to_its_full_precision() -> None:
 
 
 def test_a_draw_on_a_limit_is_decided_by_further_bits() -> None:
-    """64 bits alone would round the distribution; ties read on."""
+    """64 bits alone would round the distribution, so ties consume further bits."""
 
     class Fixed:
         is_deterministic = True
@@ -123,7 +123,7 @@ def test_whole_numbers_are_uniform() -> None:
 
 
 def test_no_sampler_computes_with_floating_point() -> None:
-    """Float noise gave itself away by its last bits; integer samplers have none."""
+    """Floating-point noise leaks through its low-order bits, so the samplers use only integers."""
     import ast
     import inspect
 
@@ -153,7 +153,7 @@ def test_noise_beyond_its_bound_is_practically_never_drawn() -> None:
 
 
 def test_rounding_on_shares_keeps_the_bound_of_the_change() -> None:
-    """Two figures 700 apart stay within the coarse sensitivity whatever their last digits."""
+    """Two values 700 apart stay within the coarse sensitivity, whatever their last digits."""
     plain = Plain(1)
     for low in range(0, 5000, 7):
         both = [low, low + 700]
@@ -177,7 +177,7 @@ def _opened(plain: Plain, x: Shares) -> list[int]:
 
 
 def test_variances_that_no_table_holds_are_rejected() -> None:
-    with pytest.raises(InputError, match="coarser step"):
+    with pytest.raises(InputError, match="coarser unit"):
         poisson_limits(Fraction(10**9))
     with pytest.raises(InputError, match="variance"):
         discrete_gaussian(SeededRandomness(1), Fraction(0), 1)

@@ -56,7 +56,7 @@ def numbers_of(result: dict[str, Any]) -> list[int]:
 
 
 def in_the_clear(question: CalibratedQuery, values: dict[str, int], seed: int) -> list[int]:
-    """The same function on plain numbers, with the same inputs as devices would send."""
+    """Compute the same function in cleartext, on the inputs that the devices would send."""
     plain, inputs = Plain(seed), program.inputs_of(question, values, SeededRandomness(seed))
     rows = np.array(list(inputs.values()))
     batch = plain_batch(plain, program.layout_of(question), rows, list(inputs))
@@ -83,7 +83,7 @@ def test_the_error_has_the_standard_deviation_that_was_printed(mode: str, functi
 
 @pytest.mark.parametrize("mode", MODES)
 def test_only_readings_within_their_bounds_count(mode: str) -> None:
-    """At the bounds, missing, and out of bounds: each is taken for what it is."""
+    """Readings at the bounds, missing readings and readings out of bounds are told apart."""
     sources, values = fleet(12)
     values |= {"s0": 0, "s1": 10_000, "s3": 10_001, "s4": -5}
     del values["s5"]
@@ -114,7 +114,7 @@ def test_bins_at_both_ends_count() -> None:
 
 @pytest.mark.parametrize("mode", MODES)
 def test_a_committee_answers_within_the_noise(mode: str) -> None:
-    """On shares, malicious checks and all; one device is out of its bounds and is named."""
+    """On shares with malicious security, a device outside its bounds is identified."""
     sources, values = fleet(12)
     values["s3"] = 10_001
     question = calibrate("sum", sources, PROMISE, Participants(12), mode=mode)
@@ -128,7 +128,7 @@ def test_a_committee_answers_within_the_noise(mode: str) -> None:
 
 
 def test_a_party_without_noise_is_named_and_the_others_cover_for_it() -> None:
-    """Two honest parties add the whole variance that the promise needs."""
+    """Two honest parties add all the variance that the guarantee needs."""
     sources, values = fleet(10)
     question = calibrate("sum", sources, PROMISE, Participants(10), mode="parties")
     assert 2 * question.plan.share_variance >= question.plan.charge.sigma**2
@@ -148,7 +148,7 @@ def test_without_two_parties_noise_nothing_is_revealed() -> None:
 
 
 def test_noise_beyond_its_bound_is_rejected_on_shares() -> None:
-    """A party cannot push the figure further than honest noise might."""
+    """A party cannot shift the result further than honest noise could."""
     sources, values = fleet(10)
     question = calibrate("median", sources, PROMISE, Participants(10), mode="parties")
     name = "noise of party 1, bin 7"
@@ -162,7 +162,7 @@ def test_noise_beyond_its_bound_is_rejected_on_shares() -> None:
 def test_among_many_clients_parties_add_noise_only_and_devices_readings_only(
     who: str, what: str
 ) -> None:
-    """A party could else push the figure as a device, and a device as a party."""
+    """Otherwise a party could shift the result as a device, and a device as a party."""
     sources, values = fleet(10)
     question = calibrate("sum", sources, PROMISE, Participants(10), mode="parties")
     layout, names = program.layout_of(question), program.clients_of(question)
@@ -248,7 +248,7 @@ def test_a_histogram_reading_out_of_its_own_bounds_fails_its_check(low: int, hig
 
 
 def test_the_sensitivity_to_one_device_is_covered_by_the_charge() -> None:
-    """Move one device from end to end: in coarse steps never more than was charged."""
+    """Moving a device between its bounds never exceeds the charged sensitivity."""
     generator = np.random.default_rng(1)
     for _ in range(60):
         sensitivity = int(generator.integers(1, 10 ** int(generator.integers(1, 9))))

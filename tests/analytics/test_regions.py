@@ -44,7 +44,7 @@ def readings() -> Readings:
 
 
 def opened(parameters: hierarchy.CrossRegionalRound, handed: Any) -> Any:
-    """Run the cross-regional round on plain numbers."""
+    """Run the cross-regional round in cleartext."""
     mpc, plan = Plain(), parameters.plan()
     batch = plain_batch(
         mpc, hierarchy.layout_of(parameters), hierarchy.inputs_of(parameters, handed)
@@ -75,7 +75,7 @@ def handed_by(parameters: hierarchy.CrossRegionalRound, steps: Any) -> list[dict
 def test_results_by_region_are_the_flat_ones(
     function: str, baselines: bool, count: int, split: int, seed: int
 ) -> None:
-    """Nothing but a few bits of the spread may be lost where sums of squares are large."""
+    """Only a few low bits of the variance may be lost if the sums of squares are large."""
     values = np.random.default_rng(seed).uniform(-5, 10, count).round(3)
     round_ = AggregateRound(
         question=AggregateSpec(function=function, method="histogram"),
@@ -100,7 +100,7 @@ def test_results_by_region_are_the_flat_ones(
 
 
 def test_a_gateway_cannot_submit_sums_beyond_its_sources_bounds() -> None:
-    """It is left out with its sources; the figure of the others stands."""
+    """The region is excluded with its sources, and the aggregate of the others is unaffected."""
     for function in ("mean", "trimmed-mean"):
         round_ = AggregateRound(
             question=AggregateSpec(function=function, method="histogram"), sources=sources_of(9)
@@ -153,7 +153,7 @@ def test_shares_by_region_give_the_flat_result_and_cost_the_main_committee_less(
     report, regions = done.report, done.report["regions"]
     if function == "sum":
         assert report["value"] == pytest.approx(VALUES[KEPT].sum(), abs=1e-5)
-    # A histogram has bins of the readings that may come; those that count are the same.
+    # The bins depend on all sources' bounds, but the accepted readings are the same.
     assert report["value"] == pytest.approx(flat["value"], abs=1e-5)
     assert report["accepted"] == flat["accepted"] == COUNT - 2
     assert [rejection["source"] for rejection in report["rejected"]] == ["s3", "s8"]

@@ -36,7 +36,7 @@ SETTINGS = TrustSettings()
 
 
 class Rounds:
-    """Rounds in the clear, with the same steps that the committee runs."""
+    """Runs rounds in cleartext, with the same program as the committee."""
 
     def __init__(self, sources: list[Source], **question: Any) -> None:
         self.sources = sources
@@ -62,7 +62,7 @@ class Rounds:
         return decode_answer(plan, result), result, plan
 
     def share(self, rows: Any) -> float:
-        """Part of the whole weight that some sources have in the next round."""
+        """Return the share of the total weight that some sources have in the next round."""
         weights = self.plan().weights
         return float(weights[rows].sum() / weights.sum())
 
@@ -109,7 +109,7 @@ def test_a_source_that_turns_bad_after_a_good_year_loses_half_in_two_rounds() ->
 
 @pytest.mark.parametrize("period", [2, 3, 4, 6])
 def test_on_off_attackers_are_down_to_half_within_twelve_rounds(period: int) -> None:
-    """Who is good in between, to recover, loses all the same."""
+    """A source that behaves well in between in order to recover still loses weight."""
     attacker = honest = Reputation()
     reached = None
     for number in range(1, 41):
@@ -192,7 +192,7 @@ def test_trimming_values_would_bias_a_clean_sum_and_trimming_ratios_does_not() -
 
 @pytest.mark.parametrize("seed", [3, 8])
 def test_real_households_are_divided_by_their_typical_reading(seed: int) -> None:
-    """A kettle makes readings skewed: their middle, over means, is a fifth below their sum."""
+    """Short peaks skew readings: the median ratio to the mean is a fifth below the true sum."""
     pytest.importorskip("simbench", reason="needs the extra simbench for its household profiles")
     values, mean, median = Households.read(15).fleet(seed)
     errors = {}
@@ -219,7 +219,7 @@ def test_real_households_are_divided_by_their_typical_reading(seed: int) -> None
 def test_one_arbitrary_input_moves_the_result_by_its_cap_at_most(
     wrong: float, function: str
 ) -> None:
-    """A million, NaN or anything within bounds: at most kappa times the range, and no stop."""
+    """A huge, NaN or in-bounds value moves the result by at most kappa times the range."""
     rng = np.random.default_rng(3)
     count = 200
     values = 80 * (1 + 0.05 * rng.standard_normal(count))

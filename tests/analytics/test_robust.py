@@ -22,7 +22,7 @@ WIDTH = 100
 
 
 def batch_of(values: Any, mpc: Any = None, low: Any = LOW, high: Any = HIGH) -> tuple[Any, Any]:
-    """A plain batch of a histogram layout, and its edges."""
+    """Return a cleartext batch with a histogram layout, and its bin edges."""
     lower = np.broadcast_to(np.asarray(low, np.int64), (len(values),))
     upper = np.broadcast_to(np.asarray(high, np.int64), (len(values),))
     edges = robust.edges_for(lower, upper)
@@ -32,14 +32,16 @@ def batch_of(values: Any, mpc: Any = None, low: Any = LOW, high: Any = HIGH) -> 
 
 
 def opened(mpc: Any, steps: Any) -> list[int]:
-    figure = mpc.run(steps)
-    return mpc.run(mpc.open(figure.parts if hasattr(figure, "parts") else figure))
+    statistic = mpc.run(steps)
+    return mpc.run(
+        mpc.open(statistic.parts if isinstance(statistic, robust.SharedStatistic) else statistic)
+    )
 
 
 def value_of(steps: Any) -> float:
     mpc = Plain()
-    figure = mpc.run(steps)
-    return mpc.run(mpc.open(figure.parts))[0] / figure.divisor + figure.centre
+    statistic = mpc.run(steps)
+    return mpc.run(mpc.open(statistic.parts))[0] / statistic.divisor + statistic.centre
 
 
 def mean_of(values: Any, low: float, high: float, weights: Any = None) -> float:
@@ -93,7 +95,7 @@ def test_trimmed_mean_of_many_is_close_to_scipy() -> None:
 
 @pytest.mark.parametrize(("low", "high"), [(0.9, 1), (0, 0.1), (0.3, 0.7), (0.05, 0.8)])
 def test_the_cut_part_of_a_bin_is_taken_on_its_side_of_the_cut(low: float, high: float) -> None:
-    """Values spread over four bins only, so what is cut through is most of the figure."""
+    """The values cover only four bins, so the bins at the cuts dominate the result."""
     values = np.arange(1000, 1400).repeat(3)
     right = tail_mean(values, np.ones(1200), low, high)
     assert mean_of(values, low, high) == pytest.approx(right, abs=5)
@@ -120,7 +122,7 @@ def test_quantiles_of_many_are_interpolated_in_the_bin() -> None:
 
 
 def test_bins_are_fine_where_most_bounds_are() -> None:
-    """One source with absurd bounds must not blur the others."""
+    """One source with absurd bounds must not reduce the resolution for the others."""
     lower = np.zeros(100, np.int64)
     upper = np.full(100, 1000, np.int64)
     upper[7] = 1_000_000
@@ -149,10 +151,10 @@ def test_exact_results_equal_sorting(values: list[int], data: Any) -> None:
     x = mpc.wrap(encode_words(np.array(values)), 500)
     mass = sum(weights)
     low, high = int(cut * mass), mass - int(cut * mass)
-    figure = mpc.run(robust.exact_between(mpc, x, -500, weights, low, high))
-    numerator, spread = mpc.run(mpc.open(figure.parts))
+    statistic = mpc.run(robust.exact_between(mpc, x, -500, weights, low, high))
+    numerator, spread = mpc.run(mpc.open(statistic.parts))
     right = tail_mean(values, weights, low / mass, high / mass)
-    assert numerator / figure.divisor == pytest.approx(right, abs=1e-9)
+    assert numerator / statistic.divisor == pytest.approx(right, abs=1e-9)
     rank = data.draw(st.integers(1, mass))
     quantiles = mpc.run(mpc.open(mpc.run(robust.exact_quantiles(mpc, x, -500, weights, [rank]))))
     assert quantiles == [int(np.sort(np.repeat(values, weights))[rank - 1])]
@@ -169,9 +171,9 @@ def test_unweighted_exact_trimmed_mean_equals_scipy() -> None:
     mpc = Plain()
     x = mpc.wrap(encode_words(values), 1000)
     cut = int(0.1 * 37)
-    figure = mpc.run(robust.exact_between(mpc, x, 0, [1] * 37, cut, 37 - cut))
-    numerator = mpc.run(mpc.open(figure.parts))[0]
-    assert numerator / figure.divisor == pytest.approx(stats.trim_mean(values, 0.1))
+    statistic = mpc.run(robust.exact_between(mpc, x, 0, [1] * 37, cut, 37 - cut))
+    numerator = mpc.run(mpc.open(statistic.parts))[0]
+    assert numerator / statistic.divisor == pytest.approx(stats.trim_mean(values, 0.1))
 
 
 def shared(values: Any, function: Any, n: int = 3) -> list[list[int]]:
@@ -190,8 +192,12 @@ def shared(values: Any, function: Any, n: int = 3) -> list[list[int]]:
         )
 
         def steps(engine: Any = engine, batch: Any = batch) -> Any:
-            figure = yield from function(engine, batch, edges)
-            return (yield from engine.open(getattr(figure, "parts", figure)))
+            statistic = yield from function(engine, batch, edges)
+            return (
+                yield from engine.open(
+                    statistic.parts if isinstance(statistic, robust.SharedStatistic) else statistic
+                )
+            )
 
         runs.append(steps())
     results = lockstep(runs)

@@ -1,4 +1,4 @@
-"""Growth of rounds over many inputs: measured on processes, drawn and written as measured."""
+"""The scaling benchmark of rounds runs on processes, and its chart and table match it."""
 
 import xml.etree.ElementTree as ET
 from pathlib import Path
@@ -10,7 +10,7 @@ SVG = "{http://www.w3.org/2000/svg}"
 
 
 def test_small_rounds_are_measured_and_every_point_is_drawn(tmp_path: Path) -> None:
-    """Each row is a round of processes that opened what plain numbers give."""
+    """Each row is a round on processes whose result equals the cleartext one."""
     told: list[str] = []
     rows = bench_growth((("trimmed mean", 3, (60,)), ("market", 3, (64,))), told.append)
     assert [(row["what"], row["count"]) for row in rows] == [("trimmed mean", 60), ("market", 64)]
@@ -25,7 +25,7 @@ def test_small_rounds_are_measured_and_every_point_is_drawn(tmp_path: Path) -> N
 
 
 def test_the_sizes_reach_the_goals() -> None:
-    """A picture that stops short of 100,000 would not show the goal."""
+    """A chart that stops short of 100,000 inputs would not show the target size."""
     largest = {kind: counts[-1] for kind, n, counts in SIZES if n == 3}
     assert largest["trimmed mean"] == largest["market"] == 100_000
     assert largest["capacity"] == largest["refresh"] == 10_000

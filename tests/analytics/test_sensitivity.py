@@ -32,7 +32,7 @@ TIERS = ("tso", "dso", "aggregator", "household")
 def history(
     count: int = 16, length: int = 30, bad: int = 3, seed: int = 1, shift: float = 30.0
 ) -> tuple[ReadingHistory, RoundLabels]:
-    """Sources measure one truth a round; the last ``bad`` ones are off by ``shift``."""
+    """Sources measure one true value per round; the last ``bad`` ones are off by ``shift``."""
     generator = np.random.default_rng(seed)
     truth = 50 + 5 * np.sin(np.arange(length) / 3)
     values = truth[:, np.newaxis] + generator.normal(0, 1, (length, count))
@@ -53,7 +53,7 @@ def history(
 
 @pytest.mark.parametrize("trim", [0.0, 0.1, 0.25, 0.49])
 def test_the_trimmed_mean_is_that_of_the_committee(trim: float) -> None:
-    """What is studied must be what runs on shares, cut by cut."""
+    """The replayed trimmed mean must use the same cuts as the one on shares."""
     generator = np.random.default_rng(5)
     for _ in range(5):
         values = generator.integers(0, 1000, 9)
@@ -80,7 +80,7 @@ def test_sources_are_classified_by_robust_deviations() -> None:
 
 
 def test_weights_come_from_the_past_only() -> None:
-    """A round's own readings must not move its weights: change the last, nothing before moves."""
+    """Changing the last round's readings affects neither its weights nor earlier rounds."""
     rounds, _ = history()
     before = replay(rounds, Weighting())
     values = rounds.values.copy()
@@ -109,7 +109,7 @@ def test_ratios_to_baselines_are_averaged() -> None:
 
 
 def test_influence_at_worst_is_found_by_trying() -> None:
-    """A plain mean of 16 within 0..100: one source moves it by 1/16 of its way to a bound."""
+    """In a mean of 16 sources, one moves the result by 1/16 of its distance to a bound."""
     rounds, _ = history(bad=0, length=3)
     tiers = tuple("household" for _ in rounds.names)
     rounds = replace(rounds, tiers=tiers)
@@ -147,7 +147,7 @@ def test_sources_that_could_shift_block_or_decide_a_result_cause_warnings() -> N
 
 
 def test_sobol_indices_of_a_known_function() -> None:
-    """Only trim counts, then trim and cap in a product."""
+    """The output depends first on trim alone, and then on the product of trim and cap."""
     choices = weightings(256, 3)
     trim = np.array([choice.trim for choice in choices])
     alone = {index.parameter: index for index in indices(trim * 2 + 1, 3)}
@@ -181,7 +181,7 @@ def test_tuning_finds_the_trim_that_bad_sources_require() -> None:
 
 
 def test_overfitted_parameters_are_not_recommended() -> None:
-    """The last rounds are told to have another truth: the choice must not see them."""
+    """The held-out rounds get other true values, which must not affect the selection."""
     rounds, events = history(length=20)
     default = Weighting(trim=0.3)
     tried = [(weighting, replay(rounds, weighting)) for weighting in weightings(8, 1)]
@@ -189,7 +189,7 @@ def test_overfitted_parameters_are_not_recommended() -> None:
     first = tune(rounds, events, tried, (default, replay(rounds, default)))
     second = tune(rounds, turned, tried, (default, replay(rounds, default)))
     assert second.weighting == first.weighting
-    # A best on training that moves away from what came later is refused.
+    # Parameters that win on the training rounds but lose later are not recommended.
     worse = replace(Weighting(), trim=0.0)
     figures = replay(rounds, worse)
     figures.figures[:] = [events.truths[k] + (0 if k < 14 else 9) for k in range(20)]
@@ -212,7 +212,7 @@ def test_labelled_bad_sources_give_the_mean_of_the_others() -> None:
         )
 
 
-# -- the verb ------------------------------------------------------------------------------------
+# -- the command -------------------------------------------------------------------------------
 
 
 def write(folder: Path, rounds: ReadingHistory, events: RoundLabels) -> tuple[Path, Path]:

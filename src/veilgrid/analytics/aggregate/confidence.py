@@ -30,7 +30,7 @@ class Estimate:
     interval
         The two-sided confidence interval.
     risk_adjusted
-        The one-sided confidence bound on the adverse side.
+        The one-sided confidence bound on the adverse side: upper for load, lower for supply.
     """
 
     value: float
@@ -41,9 +41,9 @@ class Estimate:
 
 def effective_sample_size(weights: Sequence[int] | Sequence[float]) -> float:
     """Return the effective sample size of a weighted mean [Kish 1965]."""
-    listed = np.asarray(weights, np.float64)
-    total = float(listed.sum())
-    return total**2 / float((listed**2).sum()) if total > 0 else 0.0
+    weight_array = np.asarray(weights, np.float64)
+    total = float(weight_array.sum())
+    return total**2 / float((weight_array**2).sum()) if total > 0 else 0.0
 
 
 def check_confidence(confidence: float) -> None:
@@ -73,11 +73,11 @@ def estimate(
     check_confidence(confidence)
     if deviation is None or count <= 1:
         return Estimate(value, None, None, value)
-    error = deviation / math.sqrt(count - 1)
-    two_sided = float(special.stdtrit(count - 1, (1 + confidence) / 2)) * error
-    one_sided = float(special.stdtrit(count - 1, confidence)) * error
+    standard_error = deviation / math.sqrt(count - 1)
+    two_sided = float(special.stdtrit(count - 1, (1 + confidence) / 2)) * standard_error
+    one_sided = float(special.stdtrit(count - 1, confidence)) * standard_error
     adjusted = value + one_sided if side == "upper" else value - one_sided
-    return Estimate(value, error, (value - two_sided, value + two_sided), adjusted)
+    return Estimate(value, standard_error, (value - two_sided, value + two_sided), adjusted)
 
 
 def deviation_of(spread: int, divisor: int) -> float:

@@ -3,6 +3,13 @@
 A region is a feeder or an edge gateway with its own sources. Its sums are computed in cleartext by
 its gateway or on shares by a small regional committee. The main committee receives one input per
 region, checks it against the bounds of the region's sources, and reveals only the overall result.
+
+A *source* is a meter or device that submits a reading, and a *round* is one execution of a query on
+one reading per source. A *flat* round has no regions. A *layout* defines the named parts of a
+client's input vector and the constraints that the parties check on shares. The parts ``first`` and
+``second`` are the weighted sums of the readings and of their squares. For bin ``k`` of a histogram,
+``count k`` is the weight in the bin, ``part k`` the weighted sum of offsets from its lower edge,
+and ``room k`` the slack variable that proves those offsets to be within the bin.
 """
 
 from collections.abc import Mapping, Sequence
@@ -58,7 +65,7 @@ class CrossRegionalRound:
 
     @property
     def count_min(self) -> int:
-        """Two regions are needed, or the result would be that of a single region."""
+        """The minimum number of regions: with one, its own result would be revealed."""
         return 2
 
     def evaluate(self, mpc: Mpc, batch: BulkBatch) -> Steps[dict[str, Any]]:
@@ -97,15 +104,15 @@ def layout_of(parameters: CrossRegionalRound) -> Layout:
     plan = parameters.plan()
     if is_summed(plan):
         return _sums_layout(plan, parameters)
-    widths, masses = np.diff(plan.bins), _masses(plan, parameters)
+    widths, region_weights = np.diff(plan.bins), _masses(plan, parameters)
     parts: list[Number] = []
-    rules = [Equal(tuple((f"count {k}", 1) for k in range(len(widths))), masses)]
+    constraints = [Equal(tuple((f"count {k}", 1) for k in range(len(widths))), region_weights)]
     for k, width in enumerate(widths.tolist()):
-        reach = masses * (width - 1)
-        parts += [Number(f"count {k}", 0, masses), Number(f"part {k}", 0, reach)]
-        parts.append(Number(f"room {k}", 0, reach))
-        rules.append(Equal(((f"part {k}", 1), (f"room {k}", 1), (f"count {k}", 1 - width))))
-    return Layout(tuple(parts), tuple(rules))
+        offset_sum_max = region_weights * (width - 1)
+        parts += [Number(f"count {k}", 0, region_weights), Number(f"part {k}", 0, offset_sum_max)]
+        parts.append(Number(f"room {k}", 0, offset_sum_max))
+        constraints.append(Equal(((f"part {k}", 1), (f"room {k}", 1), (f"count {k}", 1 - width))))
+    return Layout(tuple(parts), tuple(constraints))
 
 
 def _masses(plan: RoundPlan, parameters: CrossRegionalRound) -> Integers:
@@ -114,16 +121,16 @@ def _masses(plan: RoundPlan, parameters: CrossRegionalRound) -> Integers:
 
 def _sums_layout(plan: RoundPlan, parameters: CrossRegionalRound) -> Layout:
     """Return the layout of a sum and, if the variance is needed, a sum of squares."""
-    ends = [
+    sum_bounds = [
         [int((plan.weights[list(rows)] * bound[list(rows)]).sum()) for rows in parameters.members]
         for bound in (plan.lower, plan.upper)
     ]
-    parts = [Number("first", np.array(ends[0], np.int64), np.array(ends[1], np.int64))]
+    parts = [Number("first", np.array(sum_bounds[0], np.int64), np.array(sum_bounds[1], np.int64))]
     if needs_squares(plan):
         largest = np.maximum(np.abs(plan.lower), np.abs(plan.upper))
         shift = squares_shift(plan, parameters.counted)
-        tops = [sums_of(plan, rows, largest)[1] >> shift for rows in parameters.members]
-        parts.append(Number("second", 0, np.array(tops, np.int64)))
+        squares_max = [sums_of(plan, rows, largest)[1] >> shift for rows in parameters.members]
+        parts.append(Number("second", 0, np.array(squares_max, np.int64)))
     return Layout(tuple(parts))
 
 
@@ -136,30 +143,30 @@ def inputs_of(parameters: CrossRegionalRound, summaries: Sequence[Mapping[str, i
 def summarise_sums(parameters: CrossRegionalRound, first: int, second: int) -> dict[str, int]:
     """Return a region's sums by the names of the layout's parts."""
     plan = parameters.plan()
-    out = {"first": first}
+    summary = {"first": first}
     if needs_squares(plan):
-        out["second"] = second >> squares_shift(plan, parameters.counted)
-    return out
+        summary["second"] = second >> squares_shift(plan, parameters.counted)
+    return summary
 
 
 def summarise_histogram(
     parameters: CrossRegionalRound, rows: Sequence[int], steps: Integers
 ) -> dict[str, int]:
-    """Return the weighted histogram of a region's readings, as its gateway makes it."""
+    """Return the weighted histogram of a region's readings, as its gateway computes it."""
     plan = parameters.plan()
     edges, widths = plan.bins, np.diff(plan.bins)
-    listed = list(rows)
-    index = np.searchsorted(edges, steps[listed], side="right") - 1
-    weights = plan.weights[listed]
-    counts = np.bincount(index, weights, len(widths)).astype(np.int64)
-    inside = weights * (steps[listed] - edges[index])
-    parts = np.zeros(len(widths), np.int64)
-    np.add.at(parts, index, inside)
-    out: dict[str, int] = {}
+    indices = list(rows)
+    bin_index = np.searchsorted(edges, steps[indices], side="right") - 1
+    weights = plan.weights[indices]
+    counts = np.bincount(bin_index, weights, len(widths)).astype(np.int64)
+    weighted_offsets = weights * (steps[indices] - edges[bin_index])
+    offset_sums = np.zeros(len(widths), np.int64)
+    np.add.at(offset_sums, bin_index, weighted_offsets)
+    summary: dict[str, int] = {}
     for k, width in enumerate(widths.tolist()):
-        out |= {f"count {k}": int(counts[k]), f"part {k}": int(parts[k])}
-        out[f"room {k}"] = int(counts[k]) * (width - 1) - int(parts[k])
-    return out
+        summary |= {f"count {k}": int(counts[k]), f"part {k}": int(offset_sums[k])}
+        summary[f"room {k}"] = int(counts[k]) * (width - 1) - int(offset_sums[k])
+    return summary
 
 
 # -- the main committee --------------------------------------------------------------------------
@@ -169,47 +176,57 @@ def answer_steps(
     mpc: Mpc, batch: BulkBatch, parameters: CrossRegionalRound, plan: RoundPlan
 ) -> Steps[dict[str, Any]]:
     """Compute and open the statistic of all regions with a valid input."""
-    accepted = np.flatnonzero(batch.is_counted)
-    counted = sorted(row for index in accepted for row in parameters.members[index])
+    accepted_regions = np.flatnonzero(batch.is_counted)
+    accepted_rows = sorted(row for index in accepted_regions for row in parameters.members[index])
     weights = np.zeros(len(plan.names), np.int64)
-    weights[counted] = plan.weights[counted]
+    weights[accepted_rows] = plan.weights[accepted_rows]
     if is_summed(plan):
-        figure = yield from _combine_sums(mpc, batch, parameters, plan, weights)
+        statistic = yield from _combine_sums(mpc, batch, parameters, plan, weights)
     else:
-        figure = yield from histogram_statistic(
+        statistic = yield from histogram_statistic(
             mpc, _merge_histograms(batch, plan, weights), plan, weights
         )
-    numbers = yield from mpc.open(figure.parts)
-    return pack_result(figure, numbers, counted, batch.flags)
+    opened = yield from mpc.open(statistic.parts)
+    return pack_result(statistic, opened, accepted_rows, batch.flags)
 
 
 def _combine_sums(
     mpc: Mpc, batch: BulkBatch, parameters: CrossRegionalRound, plan: RoundPlan, weights: Integers
 ) -> Steps[SharedStatistic]:
-    first = batch.number("first").sum()  # Regions that do not count add zero.
+    weighted_sum = batch.number("first").sum()  # Rejected regions contribute zero.
     if not needs_squares(plan):
-        return SharedStatistic(first, 1, 1, 0)
-    mass, shift = int(weights.sum()), squares_shift(plan, parameters.counted)
+        return SharedStatistic(weighted_sum, 1, 1, 0)
+    total_weight, shift = int(weights.sum()), squares_shift(plan, parameters.counted)
     squares = batch.number("second").sum() * (1 << shift)
-    square = yield from mpc.inner(first, first)
-    return SharedStatistic(concatenate([first, squares * mass - square]), mass, mass**2, 0)
+    square = yield from mpc.inner(weighted_sum, weighted_sum)
+    return SharedStatistic(
+        concatenate([weighted_sum, squares * total_weight - square]),
+        total_weight,
+        total_weight**2,
+        0,
+    )
 
 
 def _merge_histograms(batch: BulkBatch, plan: RoundPlan, weights: Integers) -> Histogram:
     """Return the secret-shared histogram of all regions together."""
-    edges, mass = plan.bins, int(weights.sum())
+    edges, total_weight = plan.bins, int(weights.sum())
     widths = np.diff(edges).tolist()
     centre = int(edges[len(edges) // 2])
 
     def column(name: str) -> list[Shares]:
         return [batch.number(f"{name} {k}").sum() for k in range(len(widths))]
 
-    counts = concatenate(column("count")).claim(mass)
-    parts = concatenate(column("part")).claim(mass * max(widths))
-    moved = edges - centre
-    sums = counts * [int(edge) for edge in moved[:-1]] + parts
+    counts = concatenate(column("count")).claim(total_weight)
+    offset_sums = concatenate(column("part")).claim(total_weight * max(widths))
+    centred_edges = edges - centre
+    sums = counts * [int(edge) for edge in centred_edges[:-1]] + offset_sums
     return Histogram(
-        counts, sums.claim(mass * int(np.abs(moved).max())), parts, moved, centre, mass
+        counts,
+        sums.claim(total_weight * int(np.abs(centred_edges).max())),
+        offset_sums,
+        centred_edges,
+        centre,
+        total_weight,
     )
 
 

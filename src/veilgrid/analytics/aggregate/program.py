@@ -1,4 +1,10 @@
-"""The query for an aggregate without noise, and the program that its parties run [figures 3]."""
+"""The query for an aggregate without noise, and the program that its parties run [figures 3].
+
+A *source* is a meter or device that submits a reading, and a *round* is one execution of a query on
+one reading per source. A *layout* defines the named parts of a client's input vector and the
+constraints that the parties check on shares. Sources can be weighted by a *reliability* between 0
+and 1, which follows from their reputation.
+"""
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
@@ -33,6 +39,10 @@ class AggregateRound:
 
     Attributes
     ----------
+    question
+        The statistic to compute.
+    settings
+        The parameters of the reputation system.
     reliabilities : (source,)
         Reliabilities from earlier rounds; if empty, each source's own is used.
     """
@@ -68,7 +78,8 @@ class AggregateRound:
 class AggregateQuery:
     """The :class:`~veilgrid.analytics.query.Query` for a statistic without noise.
 
-    If the specification has ``is_watched`` set, sources are weighted by their reputation.
+    If the specification tracks reputations, sources are weighted by them, and the updated
+    reputations are in the JSON field ``standings``.
     """
 
     def __init__(
@@ -108,6 +119,6 @@ class AggregateQuery:
         fields = estimate.to_fields(len(result["counted"]))
         if not self._round.question.is_watched:
             return estimate, fields
-        conducts = conduct_of(self._plan.names, result)
-        updated = update_reputations(reputations, conducts, self._round.settings)
+        behaviours = conduct_of(self._plan.names, result)
+        updated = update_reputations(reputations, behaviours, self._round.settings)
         return estimate, {"standings": encode_reputations(updated), **fields}

@@ -1,4 +1,15 @@
-"""An aggregate query: its parameters, input encoding, MPC program and decoding [figures 3]."""
+"""An aggregate query: its parameters, input encoding, MPC program and decoding [figures 3].
+
+A *source* is a meter or device that submits a reading, and a *round* is one execution of a query on
+one reading per source. A *layout* defines the named parts of a client's input vector and the
+constraints that the parties check on shares. A source's *tier* is its kind of operator (TSO, DSO,
+aggregator or household), which sets its base weight.
+
+Trimmed means and the CVaR are means between two *cuts*, which are cumulative weights of the sorted
+readings. In the opened result, ``numbers`` holds the numerators of the statistic and of its
+variance, ``divisor`` and ``spread_divisor`` their denominators, ``counted`` the accepted sources
+and ``conduct`` each source's class of deviation from the median.
+"""
 
 import math
 from collections.abc import Mapping, Sequence
@@ -77,8 +88,9 @@ class Source:
     reliability : 0..1 or None
         An externally supplied reliability; None if unknown.
     usual : > 0 or None
-        The median of its readings at comparable times; None means the baseline. Readings are
-        divided by it, and the average ratio is multiplied by the baselines [figures 3.5].
+        Its typical reading, which is the median at comparable times; None means the baseline.
+        Readings are divided by it, and the average ratio is multiplied by the baselines [figures
+        3.5].
     """
 
     name: str
@@ -109,8 +121,8 @@ class AggregateSpec:
     count_min
         Number of valid inputs without which nothing is revealed.
     is_watched
-        Whether each source's deviation class (near, off, far off) is revealed to update its
-        reputation.
+        Whether each source's deviation class (near, moderately far or far from the median) is
+        revealed to update its reputation.
     tolerance : >= 0
         Deviation, in the unit of the readings, that never lowers a reputation.
     method
@@ -193,12 +205,14 @@ class RoundPlan:
 
         ``rows`` are the indices of the sources; None means all of them, in order.
         """
-        numbers = np.asarray(values, np.float64)
+        readings = np.asarray(values, np.float64)
         layout = self.layout if rows is None else self.layout.of_rows(rows)
         if self.usual is not None:
-            numbers = numbers / (self.usual if rows is None else self.usual[rows])
-        steps = np.clip(np.nan_to_num(numbers * self.scale, nan=2.0**52), -(2.0**52), 2.0**52)
-        return encode_values(layout, np.rint(steps).astype(np.int64), self.edges)
+            readings = readings / (self.usual if rows is None else self.usual[rows])
+        fixed_point = np.clip(
+            np.nan_to_num(readings * self.scale, nan=2.0**52), -(2.0**52), 2.0**52
+        )
+        return encode_values(layout, np.rint(fixed_point).astype(np.int64), self.edges)
 
     @property
     def bins(self) -> Integers:
@@ -243,37 +257,51 @@ def plan_of(
         raise InputError([Finding("readings", problem)])
     has_baselines = all(source.baseline is not None for source in sources)
     is_ratio = has_baselines and question.function in _RATIOS
-    sizes, usual = None, None
+    baselines, typical_readings = None, None
     if is_ratio:
-        sizes = np.array([source.baseline for source in sources], np.float64)
-        usual = np.array([source.usual or source.baseline for source in sources], np.float64)
+        baselines = np.array([source.baseline for source in sources], np.float64)
+        typical_readings = np.array(
+            [source.usual or source.baseline for source in sources], np.float64
+        )
     method = _method(question, len(sources), is_ratio)
     lower = np.array([source.lower for source in sources], np.float64)
     upper = np.array([source.upper for source in sources], np.float64)
-    if usual is not None:
-        lower, upper = lower / usual, upper / usual
+    if typical_readings is not None:
+        lower, upper = lower / typical_readings, upper / typical_readings
     scale = _scale(lower, upper, _bits(method, len(sources)))
     low, high = np.rint(lower * scale).astype(np.int64), np.rint(upper * scale).astype(np.int64)
     needs_bins = method != "linear" or question.is_watched
     edges = edges_for(low, high) if needs_bins else None
     layout = number_layout(low, high) if edges is None else histogram_layout(low, high, edges)
-    is_weighed = question.function in ("weighted-mean", "trimmed-mean") or is_ratio
-    has_record = reliabilities is not None or any(
+    is_weighted = question.function in ("weighted-mean", "trimmed-mean") or is_ratio
+    has_reliabilities = reliabilities is not None or any(
         source.reliability is not None for source in sources
     )
-    is_weighed |= has_record and question.function not in ("sum", "mean", "variance")
+    is_weighted |= has_reliabilities and question.function not in ("sum", "mean", "variance")
     weights = np.ones(len(sources), np.int64)
-    if is_weighed:
-        known = reliabilities or [
+    if is_weighted:
+        source_reliabilities = reliabilities or [
             1.0 if source.reliability is None else source.reliability for source in sources
         ]
-        listed = None if sizes is None else sizes.tolist()
-        weights = weights_for([source.tier for source in sources], known, settings, listed)
+        baseline_list = None if baselines is None else baselines.tolist()
+        weights = weights_for(
+            [source.tier for source in sources], source_reliabilities, settings, baseline_list
+        )
         if (weights == weights[0]).all():
             weights = np.ones(len(sources), np.int64)
     names = tuple(source.name for source in sources)
     return RoundPlan(
-        question, names, scale, low, high, edges, layout, weights, sizes, usual, method
+        question,
+        names,
+        scale,
+        low,
+        high,
+        edges,
+        layout,
+        weights,
+        baselines,
+        typical_readings,
+        method,
     )
 
 
@@ -303,13 +331,13 @@ def _scale(lower: npt.NDArray[np.float64], upper: npt.NDArray[np.float64], bits:
     raise InputError([Finding("readings", problem, "use larger units")])
 
 
-# -- what the committee does ---------------------------------------------------------------------
+# -- the MPC program -----------------------------------------------------------------------------
 
 
 def answer_steps(mpc: Mpc, batch: BulkBatch, plan: RoundPlan) -> Steps[dict[str, Any]]:
     """Compute and open the statistic, and the deviation classes if they are tracked."""
-    counted = batch.is_counted | batch.is_replaced
-    weights = np.where(counted, plan.weights, 0)
+    accepted = batch.is_counted | batch.is_replaced
+    weights = np.where(accepted, plan.weights, 0)
     statistic = yield from _compute_statistic(mpc, batch, plan, weights)
     opened = [statistic.parts]
     if plan.question.is_watched:
@@ -341,9 +369,9 @@ def pack_result(
 
 def _conduct(mpc: Mpc, batch: BulkBatch, plan: RoundPlan, weights: Integers) -> Steps[Shares]:
     histogram = histogram_of(batch, plan.bins, weights)
-    finest = int(np.diff(plan.bins).min())
-    allowed = max(math.ceil(plan.question.tolerance * plan.scale), finest)
-    return (yield from classify_deviations(mpc, batch, histogram, allowed))
+    narrowest_bin = int(np.diff(plan.bins).min())
+    tolerance = max(math.ceil(plan.question.tolerance * plan.scale), narrowest_bin)
+    return (yield from classify_deviations(mpc, batch, histogram, tolerance))
 
 
 def _compute_statistic(
@@ -356,11 +384,11 @@ def _compute_statistic(
         return (yield from histogram_statistic(mpc, histogram, plan, weights))
     if plan.question.function in _LEVELS:
         return (yield from _quantiles(mpc, batch, plan, weights))
-    times, low, high = _cuts(plan, weights)
+    weight_scale, low, high = _cuts(plan, weights)
     rows = np.flatnonzero(weights > 0)
     value = batch.number("value")[rows]
-    listed = [int(weight) * times for weight in weights[rows]]
-    return (yield from exact_between(mpc, value, int(plan.lower.min()), listed, low, high))
+    scaled_weights = [int(weight) * weight_scale for weight in weights[rows]]
+    return (yield from exact_between(mpc, value, int(plan.lower.min()), scaled_weights, low, high))
 
 
 def histogram_statistic(
@@ -370,8 +398,8 @@ def histogram_statistic(
     if plan.question.function in _LEVELS:
         levels = _levels(plan.question, effective_sample_size(weights.tolist()))
         return (yield from quantiles_of(mpc, histogram.times(_fineness(plan)), levels))
-    times, low, high = _cuts(plan, weights)
-    return (yield from mean_between(mpc, histogram.times(times), low, high))
+    weight_scale, low, high = _cuts(plan, weights)
+    return (yield from mean_between(mpc, histogram.times(weight_scale), low, high))
 
 
 def _fineness(plan: RoundPlan) -> int:
@@ -381,24 +409,30 @@ def _fineness(plan: RoundPlan) -> int:
 
 def _cuts(plan: RoundPlan, weights: Integers) -> tuple[int, int, int]:
     """Return the factor for the weights and the cumulative weights that bound the mean."""
-    mass = int(weights.sum())
+    total_weight = int(weights.sum())
     if plan.question.function != "cvar":
-        cut = min(int(plan.trim * mass), (mass - 1) // 2)
-        return 1, cut, mass - cut
-    times = _fineness(plan)
-    mass *= times
-    cut = min(int(plan.question.cvar_level * mass), mass - 1)
-    return (times, cut, mass) if plan.question.side == "upper" else (times, 0, mass - cut)
+        cut = min(int(plan.trim * total_weight), (total_weight - 1) // 2)
+        return 1, cut, total_weight - cut
+    weight_scale = _fineness(plan)
+    total_weight *= weight_scale
+    cut = min(int(plan.question.cvar_level * total_weight), total_weight - 1)
+    return (
+        (weight_scale, cut, total_weight)
+        if plan.question.side == "upper"
+        else (weight_scale, 0, total_weight - cut)
+    )
 
 
 def _linear(
     mpc: Mpc, batch: BulkBatch, plan: RoundPlan, weights: Integers
 ) -> Steps[SharedStatistic]:
-    value, mass = batch.number("value"), int(weights.sum())
+    value, total_weight = batch.number("value"), int(weights.sum())
     if plan.question.function == "sum":
         return SharedStatistic(value.sum(), 1, 1, 0)
-    listed = [int(weight) for weight in weights]
-    return (yield from exact_between(mpc, value, int(plan.lower.min()), listed, 0, mass))
+    weight_list = [int(weight) for weight in weights]
+    return (
+        yield from exact_between(mpc, value, int(plan.lower.min()), weight_list, 0, total_weight)
+    )
 
 
 def _levels(question: AggregateSpec, count: float) -> list[float]:
@@ -406,13 +440,16 @@ def _levels(question: AggregateSpec, count: float) -> list[float]:
     from scipy import special
 
     level = 0.5 if question.function == "median" or question.level is None else question.level
-    half = float(special.ndtri((1 + question.confidence) / 2))
-    half *= math.sqrt(level * (1 - level) / max(count, 1))
+    half_width = float(special.ndtri((1 + question.confidence) / 2))
+    half_width *= math.sqrt(level * (1 - level) / max(count, 1))
     one_sided = float(special.ndtri(question.confidence)) * math.sqrt(
         level * (1 - level) / max(count, 1)
     )
     adjusted = level + one_sided if question.side == "upper" else level - one_sided
-    return [min(max(at, 0.0), 1.0) for at in (level, level - half, level + half, adjusted)]
+    return [
+        min(max(candidate, 0.0), 1.0)
+        for candidate in (level, level - half_width, level + half_width, adjusted)
+    ]
 
 
 def _quantiles(
@@ -421,24 +458,28 @@ def _quantiles(
     levels = _levels(plan.question, effective_sample_size(weights.tolist()))
     rows = np.flatnonzero(weights > 0)
     value, lower = batch.number("value")[rows], int(plan.lower.min())
-    listed = [int(weight) for weight in weights[rows]]
-    mass = sum(listed)
-    if max(listed) > 1:
-        ranks = [min(max(math.ceil(level * mass - 1e-9), 1), mass) for level in levels]
-        selected = yield from exact_quantiles(mpc, value, lower, listed, ranks)
+    weight_list = [int(weight) for weight in weights[rows]]
+    total_weight = sum(weight_list)
+    if max(weight_list) > 1:
+        ranks = [
+            min(max(math.ceil(level * total_weight - 1e-9), 1), total_weight) for level in levels
+        ]
+        selected = yield from exact_quantiles(mpc, value, lower, weight_list, ranks)
         return SharedStatistic(selected * _RATIO_STEPS, _RATIO_STEPS, 1, 0)
     # Interpolate linearly between adjacent ranks, as spreadsheets and NumPy do.
-    at = [level * (mass - 1) for level in levels]
-    ranks = [min(math.floor(rank) + 1 + k, mass) for rank in at for k in (0, 1)]
-    selected = yield from exact_quantiles(mpc, value, lower, listed, ranks)
-    parts = []
-    for k, rank in enumerate(at):
-        share = round((rank - math.floor(rank)) * _RATIO_STEPS)
-        parts.append(selected[2 * k] * (_RATIO_STEPS - share) + selected[2 * k + 1] * share)
-    return SharedStatistic(concatenate(parts), _RATIO_STEPS, 1, 0)
+    positions = [level * (total_weight - 1) for level in levels]
+    ranks = [min(math.floor(rank) + 1 + k, total_weight) for rank in positions for k in (0, 1)]
+    selected = yield from exact_quantiles(mpc, value, lower, weight_list, ranks)
+    interpolated = []
+    for k, rank in enumerate(positions):
+        fraction = round((rank - math.floor(rank)) * _RATIO_STEPS)
+        interpolated.append(
+            selected[2 * k] * (_RATIO_STEPS - fraction) + selected[2 * k + 1] * fraction
+        )
+    return SharedStatistic(concatenate(interpolated), _RATIO_STEPS, 1, 0)
 
 
-# -- what it means -------------------------------------------------------------------------------
+# -- decoding ------------------------------------------------------------------------------------
 
 
 @dataclass(frozen=True, slots=True)
@@ -477,40 +518,44 @@ class AggregateAnswer:
 
 def decode_answer(plan: RoundPlan, result: Mapping[str, Any]) -> AggregateAnswer:
     """Decode the values that the committee opened."""
-    question = plan.question
-    counted: Mask = np.zeros(len(plan.names), bool)
-    counted[[*result["counted"], *result["replaced"]]] = True
-    weights = np.where(counted, plan.weights, 0)
+    spec = plan.question
+    accepted: Mask = np.zeros(len(plan.names), bool)
+    accepted[[*result["counted"], *result["replaced"]]] = True
+    weights = np.where(accepted, plan.weights, 0)
     numbers = [int(text) for text in result["numbers"]]
     divisor, centre = int(result["divisor"]), int(result["centre"])
     values = [(number / divisor + centre) / plan.scale for number in numbers]
-    reach = _feasible_range(plan, counted)
+    feasible_range = _feasible_range(plan, accepted)
     influence = float(weights.max() / weights.sum())
-    if question.function in ("median", "quantile"):
+    if spec.function in ("median", "quantile"):
         low, high = sorted(values[1:3])
-        return AggregateAnswer(values[0], (low, high), values[3], reach, influence)
-    if plan.method == "linear" and question.function == "sum":
-        return AggregateAnswer(values[0], None, values[0], reach, influence)
+        return AggregateAnswer(values[0], (low, high), values[3], feasible_range, influence)
+    if plan.method == "linear" and spec.function == "sum":
+        return AggregateAnswer(values[0], None, values[0], feasible_range, influence)
     deviation = deviation_of(numbers[1], int(result["spread_divisor"])) / plan.scale
-    count = effective_sample_size(weights.tolist())
-    if question.function == "variance":
-        size = int(counted.sum())
+    sample_size = effective_sample_size(weights.tolist())
+    if spec.function == "variance":
+        size = int(accepted.sum())
         variance = deviation**2 * size / max(size - 1, 1)
-        return _variance(variance, size, question, reach, influence)
-    if question.function == "cvar":
-        influence = min(influence / (1 - question.cvar_level), 1.0)
+        return _variance(variance, size, spec, feasible_range, influence)
+    if spec.function == "cvar":
+        influence = min(influence / (1 - spec.cvar_level), 1.0)
     elif plan.method != "linear":
         influence = min(influence / (1 - 2 * plan.trim), 1.0)
-    estimated = estimate(values[0], deviation, count, question.confidence, question.side)
+    estimated = estimate(values[0], deviation, sample_size, spec.confidence, spec.side)
     factor = 1.0
     if plan.sizes is not None:
-        factor = float(plan.sizes.sum()) / (1 if question.function == "sum" else len(plan.names))
+        factor = float(plan.sizes.sum()) / (1 if spec.function == "sum" else len(plan.names))
     interval = estimated.interval and (
         estimated.interval[0] * factor,
         estimated.interval[1] * factor,
     )
     return AggregateAnswer(
-        estimated.value * factor, interval, estimated.risk_adjusted * factor, reach, influence
+        estimated.value * factor,
+        interval,
+        estimated.risk_adjusted * factor,
+        feasible_range,
+        influence,
     )
 
 
@@ -524,12 +569,12 @@ def _variance(
     """Return the variance with the interval that holds for normal readings."""
     from scipy import special
 
-    freedom = max(size - 1, 1)
+    degrees_of_freedom = max(size - 1, 1)
     tail = (1 - question.confidence) / 2
-    low = variance * freedom / float(special.chdtri(freedom, tail))
-    high = variance * freedom / float(special.chdtri(freedom, 1 - tail))
+    low = variance * degrees_of_freedom / float(special.chdtri(degrees_of_freedom, tail))
+    high = variance * degrees_of_freedom / float(special.chdtri(degrees_of_freedom, 1 - tail))
     tail_level = 1 - question.confidence if question.side == "lower" else question.confidence
-    adjusted = variance * freedom / float(special.chdtri(freedom, tail_level))
+    adjusted = variance * degrees_of_freedom / float(special.chdtri(degrees_of_freedom, tail_level))
     return AggregateAnswer(variance, (low, high), adjusted, reach, influence)
 
 
@@ -539,8 +584,8 @@ def _feasible_range(plan: RoundPlan, counted: Mask) -> tuple[float, float]:
     if plan.question.function == "variance":
         return 0.0, float((high.max() - low.min()) ** 2)
     if plan.sizes is not None:
-        part = 1.0 if plan.question.function == "sum" else 1 / len(plan.names)
-        total = float(plan.sizes.sum()) * part
+        factor = 1.0 if plan.question.function == "sum" else 1 / len(plan.names)
+        total = float(plan.sizes.sum()) * factor
         return float(low.min()) * total, float(high.max()) * total
     if plan.question.function == "sum":
         return float(low.sum()), float(high.sum())

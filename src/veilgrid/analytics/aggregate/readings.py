@@ -1,4 +1,4 @@
-"""A table of readings with one row per source."""
+"""A table of readings with one row per source, that is, per meter or device."""
 
 from dataclasses import dataclass
 

@@ -3,6 +3,14 @@
 Each program is a generator over ``mpc``, which is an :class:`~veilgrid.mpc.Engine` on shares or a
 :class:`~veilgrid.mpc.Plain` on cleartext, so the same code is the protocol and its test oracle. The
 histogram methods compare only cumulative bin weights, never individual inputs.
+
+A *source* is a meter or device that submits a reading. A *cut* is a cumulative weight of the sorted
+readings, at which a tail is split off.
+
+A *layout* defines the named parts of a client's input vector and the constraints that the parties
+check on shares. For a histogram, ``bin`` is the one-hot vector of the value's bin, ``offset`` the
+value's distance from the lower edge, ``part`` the product of the two, and ``room`` the slack
+variable that proves the offset to be within the bin.
 """
 
 from collections.abc import Sequence
@@ -21,9 +29,12 @@ from veilgrid.mpc.inputs.layout import Equal, Integers, Layout, Number, OneHot, 
 
 BINS: Final = 64
 _STEPS: Final = 16
+"""The number of equal parts into which a bin is divided to locate a cut."""
 _OUTER: Final = 4
+"""The number of geometrically growing bins on each side of the uniform ones."""
 _UNIT: Final = 4 * _STEPS
-_AT: Final = (4, 2)  # The middle of the sixteenth with the sign change.
+# Coefficients (a, b) of a point at (a * subdivision + b) / 64 of a bin's width.
+_AT: Final = (4, 2)  # The middle of the subdivision with the sign change.
 _HALF_BELOW: Final = (2, 1)  # Half way from the lower edge to there.
 _HALF_ABOVE: Final = (2, 1 + 2 * _STEPS)  # Half way from there to the upper edge.
 
@@ -51,20 +62,20 @@ def edges_for(lower: Integers, upper: Integers, bins: int = BINS) -> Integers:
     if 4 * (high - low) >= last - first:
         width = max(-(-(last - first) // bins), 1)
         return first + width * np.arange(bins + 1, dtype=np.int64)
-    inner = bins - 2 * _OUTER
-    width = max(-(-(high - low) // inner), 1)
-    core = low + width * np.arange(inner + 1, dtype=np.int64)
-    below = core[0] - _reaches(int(core[0]) - first, width)[::-1]
-    above = core[-1] + _reaches(last - int(core[-1]), width)
-    return np.concatenate([below, core, above])
+    inner_count = bins - 2 * _OUTER
+    width = max(-(-(high - low) // inner_count), 1)
+    inner_edges = low + width * np.arange(inner_count + 1, dtype=np.int64)
+    below = inner_edges[0] - _reaches(int(inner_edges[0]) - first, width)[::-1]
+    above = inner_edges[-1] + _reaches(last - int(inner_edges[-1]), width)
+    return np.concatenate([below, inner_edges, above])
 
 
 def _reaches(distance: int, width: int) -> Integers:
     """Return geometrically growing distances, the last of which is at least ``distance``."""
     ratio = max(distance / width, 2.0**_OUTER) ** (1 / _OUTER)
-    reached: Integers = np.ceil(width * ratio ** np.arange(1, _OUTER + 1)).astype(np.int64)
-    reached[-1] = max(int(reached[-1]), distance)
-    return reached
+    distances: Integers = np.ceil(width * ratio ** np.arange(1, _OUTER + 1)).astype(np.int64)
+    distances[-1] = max(int(distances[-1]), distance)
+    return distances
 
 
 def number_layout(lower: Integers, upper: Integers) -> Layout:
@@ -82,11 +93,11 @@ def histogram_layout(lower: Integers, upper: Integers, edges: Integers) -> Layou
         OneHot("bin", len(widths)),
         Scaled("part", "bin", "offset"),
     )
-    inside = Equal((("value", 1), ("offset", -1), ("bin", -edges[:-1])))
+    value_equation = Equal((("value", 1), ("offset", -1), ("bin", -edges[:-1])))
     if widths.min() == widths.max():
-        return Layout(parts, (inside,))
-    room = Equal((("offset", 1), ("room", 1), ("bin", 1 - widths)))
-    return Layout((*parts, Number("room", 0, largest)), (inside, room))
+        return Layout(parts, (value_equation,))
+    slack_equation = Equal((("offset", 1), ("room", 1), ("bin", 1 - widths)))
+    return Layout((*parts, Number("room", 0, largest)), (value_equation, slack_equation))
 
 
 def encode_values(
@@ -97,9 +108,9 @@ def encode_values(
         return layout.encode({"value": values, **more})
     bin_index = np.clip(np.searchsorted(edges, values, side="right") - 1, 0, len(edges) - 2)
     offset = values - edges[bin_index]
-    room = np.diff(edges)[bin_index] - 1 - offset
+    slack = np.diff(edges)[bin_index] - 1 - offset
     return layout.encode(
-        {"value": values, "bin": bin_index, "offset": offset, "room": room, **more}
+        {"value": values, "bin": bin_index, "offset": offset, "room": slack, **more}
     )
 
 
@@ -133,15 +144,15 @@ class Histogram:
         """Scale all weights, so that a cut can fall inside a single source's weight."""
         if factor == 1:
             return self
-        counts, sums, parts = self.counts * factor, self.sums * factor, self.parts * factor
-        return Histogram(counts, sums, parts, self.edges, self.centre, self.mass * factor)
+        counts, sums, offset_sums = self.counts * factor, self.sums * factor, self.parts * factor
+        return Histogram(counts, sums, offset_sums, self.edges, self.centre, self.mass * factor)
 
 
 def histogram_of(batch: BulkBatch, edges: Integers, weights: Integers) -> Histogram:
     """Return the histogram of the accepted sources; this needs no communication."""
     accepted_weights = np.where(batch.is_counted | batch.is_replaced, weights, 0)
     centre = int(edges[len(edges) // 2])
-    moved = edges - centre
+    centred_edges = edges - centre
     block_sums = [
         (
             block.column_sums("bin", accepted_weights[rows]),
@@ -149,11 +160,13 @@ def histogram_of(batch: BulkBatch, edges: Integers, weights: Integers) -> Histog
         )
         for rows, block in batch.parts()
     ]
-    counts, parts = (reduce(add, sums) for sums in zip(*block_sums, strict=True))
-    sums = counts * [int(edge) for edge in moved[:-1]] + parts
-    mass = int(accepted_weights.sum())
-    largest = int(np.abs(moved).max())
-    return Histogram(counts, sums.claim(mass * largest), parts, moved, centre, mass)
+    counts, offset_sums = (reduce(add, sums) for sums in zip(*block_sums, strict=True))
+    sums = counts * [int(edge) for edge in centred_edges[:-1]] + offset_sums
+    total_weight = int(accepted_weights.sum())
+    largest = int(np.abs(centred_edges).max())
+    return Histogram(
+        counts, sums.claim(total_weight * largest), offset_sums, centred_edges, centre, total_weight
+    )
 
 
 @dataclass(frozen=True, slots=True, eq=False)
@@ -183,36 +196,40 @@ def find_crossing(mpc: Mpc, levels: Shares, bins: int) -> Steps[Crossing]:
     ``levels`` is (row * (bin + 1)). The first counts as not negative and the last as negative.
     """
     rows = len(levels) // (bins + 1)
-    at = np.arange(len(levels)).reshape(rows, bins + 1)
-    sign = yield from mpc.is_negative(levels[at[:, 1:-1].reshape(-1)])
+    indices = np.arange(len(levels)).reshape(rows, bins + 1)
+    sign = yield from mpc.is_negative(levels[indices[:, 1:-1].reshape(-1)])
     zero, one = mpc.constant([0]), mpc.constant([1])
     signs: list[Shares] = []
     for row in range(rows):
         signs += [zero, sign[row * (bins - 1) : (row + 1) * (bins - 1)], one]
     negative = concatenate(signs)
-    upper, lower = negative[at[:, 1:].reshape(-1)], negative[at[:, :-1].reshape(-1)]
-    chosen = (upper - lower).claim(1)
-    ends = concatenate([levels[at[:, :-1].reshape(-1)], levels[at[:, 1:].reshape(-1)]])
-    heights = yield from mpc.inner(concatenate([chosen, chosen]), ends, bins)
-    height = heights[:rows].claim(levels.bound)
-    depth = (-heights[rows:]).claim(levels.bound)
-    gap = height + depth
-    steps = list(range(1, _STEPS)) * rows
-    ladder = (height * _STEPS).repeat(_STEPS - 1) - gap.repeat(_STEPS - 1) * steps
-    short = yield from mpc.is_negative(ladder)
-    fraction = (_STEPS - 1) - short.sum(_STEPS - 1)
-    return Crossing(chosen, (1 - upper).claim(1), height, depth, fraction.claim(_STEPS))
+    upper, lower = negative[indices[:, 1:].reshape(-1)], negative[indices[:, :-1].reshape(-1)]
+    is_crossing_bin = (upper - lower).claim(1)
+    edge_pairs = concatenate(
+        [levels[indices[:, :-1].reshape(-1)], levels[indices[:, 1:].reshape(-1)]]
+    )
+    selected = yield from mpc.inner(
+        concatenate([is_crossing_bin, is_crossing_bin]), edge_pairs, bins
+    )
+    excess = selected[:rows].claim(levels.bound)
+    deficit = (-selected[rows:]).claim(levels.bound)
+    drop = excess + deficit
+    multipliers = list(range(1, _STEPS)) * rows
+    differences = (excess * _STEPS).repeat(_STEPS - 1) - drop.repeat(_STEPS - 1) * multipliers
+    is_past = yield from mpc.is_negative(differences)
+    subdivision = (_STEPS - 1) - is_past.sum(_STEPS - 1)
+    return Crossing(
+        is_crossing_bin, (1 - upper).claim(1), excess, deficit, subdivision.claim(_STEPS)
+    )
 
 
 def _at_masses(mpc: Mpc, histogram: Histogram, masses: Sequence[int]) -> Steps[Crossing]:
-    """Find the bins in which the cumulative weight reaches each of the given masses."""
-    invariant(
-        all(0 <= mass < histogram.mass for mass in masses), "less than the whole weight is passed"
-    )
-    running = mpc.wrap(running_sums(histogram.counts.data), histogram.mass)
-    passed = concatenate([mpc.constant([0]), running])
-    levels = concatenate([mass - passed for mass in masses]).claim(histogram.mass)
-    return (yield from find_crossing(mpc, levels, len(histogram.counts)))
+    """Find the bins in which the cumulative weight reaches each of the given cuts."""
+    invariant(all(0 <= cut < histogram.mass for cut in masses), "a cut is below the total weight")
+    running_sum = mpc.wrap(running_sums(histogram.counts.data), histogram.mass)
+    cumulative = concatenate([mpc.constant([0]), running_sum])
+    edge_values = concatenate([cut - cumulative for cut in masses]).claim(histogram.mass)
+    return (yield from find_crossing(mpc, edge_values, len(histogram.counts)))
 
 
 def _interpolate(
@@ -220,23 +237,23 @@ def _interpolate(
 ) -> Steps[Shares]:
     """Return points in the selected bins, in 64ths of a fixed-point unit.
 
-    The point of each row is a sixteenth times (change times its first numerator plus its second)
-    into the bin, in 64ths: (2, 1) is the middle of the sixteenth of the change, doubled.
+    For a row with the coefficients (a, b) and its sign change in the k-th sixteenth of a bin, the
+    point lies (a * k + b) / 64 of the bin's width above the lower edge.
     """
     bins = len(histogram.counts)
     edges = _table(position.chosen, histogram.edges[:-1], bins)
     widths = _table(position.chosen, np.diff(histogram.edges), bins)
-    steps = position.fraction * numerators[:, 0].tolist() + numerators[:, 1].tolist()
-    inside = yield from mpc.multiply(widths, steps.claim(_UNIT))
-    return edges * _UNIT + inside
+    fractions = position.fraction * numerators[:, 0].tolist() + numerators[:, 1].tolist()
+    offsets = yield from mpc.multiply(widths, fractions.claim(_UNIT))
+    return edges * _UNIT + offsets
 
 
 def _table(chosen: Shares, table: Integers, bins: int) -> Shares:
     """Look up a public table at the secret index that each row selects."""
     rows = len(chosen) // bins
-    listed = [int(value) for value in table]
-    largest = max(abs(value) for value in listed)
-    return (chosen * (listed * rows)).sum(bins).claim(largest)
+    entries = [int(value) for value in table]
+    largest = max(abs(value) for value in entries)
+    return (chosen * (entries * rows)).sum(bins).claim(largest)
 
 
 @dataclass(frozen=True, slots=True)
@@ -260,34 +277,36 @@ class SharedStatistic:
 
 
 def mean_between(mpc: Mpc, histogram: Histogram, low: int, high: int) -> Steps[SharedStatistic]:
-    """Return the mean of the weight between the masses ``low`` and ``high`` [figures 3.3].
+    """Return the mean of the weight between the cuts ``low`` and ``high`` [figures 3.3].
 
-    0 and the whole mass give the mean, equal cuts the trimmed mean, one cut the mean of a tail.
+    Cuts at 0 and at the total weight give the mean, symmetric cuts give the trimmed mean, and a
+    single cut gives the mean of a tail.
     """
     invariant(0 <= low < high <= histogram.mass, "some weight lies between the cuts")
-    mass = histogram.mass
-    cuts = [cut for cut in (low, high) if 0 < cut < mass]
+    total_weight = histogram.mass
+    cuts = [cut for cut in (low, high) if 0 < cut < total_weight]
     total = histogram.sums.sum() * _UNIT
     if not cuts:
-        spread = yield from _spread(mpc, histogram, None, None)
-        parts = concatenate([total, spread])
-        return SharedStatistic(parts, _UNIT * mass, mass**2, histogram.centre)
-    position = yield from _at_masses(mpc, histogram, cuts)
+        variance_numerator = yield from _spread(mpc, histogram, None, None)
+        numerators = concatenate([total, variance_numerator])
+        return SharedStatistic(numerators, _UNIT * total_weight, total_weight**2, histogram.centre)
+    crossing = yield from _at_masses(mpc, histogram, cuts)
     # A single cut keeps the tail beyond it; two cuts drop the tails.
     is_below = [low == 0] if len(cuts) == 1 else [True, False]
-    first, last = _row(position, 0, histogram), _row(position, len(cuts) - 1, histogram)
-    tails, spread = yield from together(
-        _tails(mpc, histogram, position, is_below),
-        _spread(mpc, histogram, first if low > 0 else None, last if high < mass else None),
+    first, last = _row(crossing, 0, histogram), _row(crossing, len(cuts) - 1, histogram)
+    tails, variance_numerator = yield from together(
+        _tails(mpc, histogram, crossing, is_below),
+        _spread(mpc, histogram, first if low > 0 else None, last if high < total_weight else None),
     )
     numerator = tails if len(cuts) == 1 else total - tails.sum()
     divisor = _UNIT * (high - low)
-    bound = 4 * _UNIT * mass * max(int(np.abs(histogram.edges).max()), 1)
-    parts = concatenate([numerator.claim(bound), spread])
-    return SharedStatistic(parts, divisor, (high - low) ** 2, histogram.centre)
+    bound = 4 * _UNIT * total_weight * max(int(np.abs(histogram.edges).max()), 1)
+    numerators = concatenate([numerator.claim(bound), variance_numerator])
+    return SharedStatistic(numerators, divisor, (high - low) ** 2, histogram.centre)
 
 
 def _row(position: Crossing, row: int, histogram: Histogram) -> tuple[Shares, Shares]:
+    """Return one cut's indicators of the crossing bin and of the bins before it."""
     bins = len(histogram.counts)
     part = slice(row * bins, (row + 1) * bins)
     return position.chosen[part], position.below[part]
@@ -298,16 +317,18 @@ def _tails(
 ) -> Steps[Shares]:
     """Return for each cut the sum of values below it, or above it, in 64ths."""
     bins = len(histogram.counts)
-    kinds = np.array([_HALF_BELOW if below else _HALF_ABOVE for below in is_below])
-    points = yield from _interpolate(mpc, histogram, position, kinds)
+    coefficients = np.array([_HALF_BELOW if below else _HALF_ABOVE for below in is_below])
+    points = yield from _interpolate(mpc, histogram, position, coefficients)
     rows, weights = [], []
     for index, below in enumerate(is_below):
-        chosen, before = _row(position, index, histogram)
-        rows.append(before if below else (1 - before - chosen).claim(1))
+        is_crossing_bin, before = _row(position, index, histogram)
+        rows.append(before if below else (1 - before - is_crossing_bin).claim(1))
         weights.append(position.height[index] if below else position.depth[index])
-    rest = yield from mpc.multiply(concatenate(weights), points)
-    whole = yield from mpc.inner(concatenate(rows), histogram.sums.tile(len(is_below)), bins)
-    return whole * _UNIT + rest
+    partial_bin_sums = yield from mpc.multiply(concatenate(weights), points)
+    full_bin_sums = yield from mpc.inner(
+        concatenate(rows), histogram.sums.tile(len(is_below)), bins
+    )
+    return full_bin_sums * _UNIT + partial_bin_sums
 
 
 def _spread(
@@ -316,17 +337,17 @@ def _spread(
     low: tuple[Shares, Shares] | None,
     high: tuple[Shares, Shares] | None,
 ) -> Steps[Shares]:
-    """Return mass times sum of squares minus square of sum, winsorised at bin edges.
+    """Return total weight * sum of squares - squared sum, winsorised at bin edges.
 
-    Squares within a bin are taken at their largest, so the spread is never too small.
+    Squares within a bin are taken at their largest, so the variance is never underestimated.
     """
     bins, edges = len(histogram.counts), histogram.edges
     ones = mpc.constant([1] * bins)
     inside = ones if high is None else high[0] + high[1]
     inside = (inside if low is None else inside - low[1]).claim(1)
     lower = [int(edge) for edge in edges[:-1]]
-    grown = [2 * int(edge) + int(width) for edge, width in zip(lower, np.diff(edges), strict=True)]
-    squares = histogram.counts * [edge**2 for edge in lower] + histogram.parts * grown
+    slopes = [2 * int(edge) + int(width) for edge, width in zip(lower, np.diff(edges), strict=True)]
+    squares = histogram.counts * [edge**2 for edge in lower] + histogram.parts * slopes
     largest = int(np.abs(edges).max())
     left, right = [inside, inside], [histogram.sums, squares]
     points: list[Shares] = []
@@ -337,24 +358,24 @@ def _spread(
             right.append(histogram.counts)
             points += [_table(row[0], table, bins), _table(row[0], table**2, bins)]
     products = yield from mpc.inner(concatenate(left), concatenate(right), bins)
-    first, second = products[0], products[1]
+    value_sum, square_sum = products[0], products[1]
     if points:
         weights = [products[2 + k // 2] for k in range(len(points))]
-        moved = yield from mpc.multiply(concatenate(weights), concatenate(points))
+        clipped_terms = yield from mpc.multiply(concatenate(weights), concatenate(points))
         for k in range(0, len(points), 2):
-            first, second = first + moved[k], second + moved[k + 1]
-    first = first.claim(histogram.mass * largest)
-    second = second.claim(histogram.mass * largest**2 * 2)
-    square = yield from mpc.inner(first, first)
-    return second * histogram.mass - square
+            value_sum, square_sum = value_sum + clipped_terms[k], square_sum + clipped_terms[k + 1]
+    value_sum = value_sum.claim(histogram.mass * largest)
+    square_sum = square_sum.claim(histogram.mass * largest**2 * 2)
+    square = yield from mpc.inner(value_sum, value_sum)
+    return square_sum * histogram.mass - square
 
 
 def quantiles_of(mpc: Mpc, histogram: Histogram, levels: Sequence[float]) -> Steps[SharedStatistic]:
     """Return quantiles, to a sixteenth of a bin."""
-    masses = [min(int(level * histogram.mass), histogram.mass - 1) for level in levels]
-    position = yield from _at_masses(mpc, histogram, masses)
+    cuts = [min(int(level * histogram.mass), histogram.mass - 1) for level in levels]
+    crossing = yield from _at_masses(mpc, histogram, cuts)
     points = yield from _interpolate(
-        mpc, histogram, position, np.array([_AT] * len(position.height))
+        mpc, histogram, crossing, np.array([_AT] * len(crossing.height))
     )
     return SharedStatistic(points, _UNIT, 1, histogram.centre)
 
@@ -362,34 +383,36 @@ def quantiles_of(mpc: Mpc, histogram: Histogram, levels: Sequence[float]) -> Ste
 def classify_deviations(
     mpc: Mpc, batch: BulkBatch, histogram: Histogram, tolerance: int
 ) -> Steps[Shares]:
-    """Classify each source as 0 (near the median), 1 (off) or 2 (far off) [figures 3.6].
+    """Classify each source as 0 (near the median), 1 (moderately far) or 2 (far) [figures 3.6].
 
     The thresholds are 2 and 4 robust standard deviations, estimated from the quartiles and at least
     ``tolerance``. This takes one multiplication per source; only bins are compared.
     """
     bins = len(histogram.counts)
-    mass = histogram.mass
-    position = yield from _at_masses(mpc, histogram, [mass // 4, mass // 2, 3 * mass // 4])
-    points = yield from _interpolate(mpc, histogram, position, np.array([_AT] * 3))
+    total_weight = histogram.mass
+    crossing = yield from _at_masses(
+        mpc, histogram, [total_weight // 4, total_weight // 2, 3 * total_weight // 4]
+    )
+    points = yield from _interpolate(mpc, histogram, crossing, np.array([_AT] * 3))
     # Quartiles of a normal distribution are 1.349 standard deviations apart.
-    wide = (points[2] - points[0]) * 741
-    floor = _UNIT * tolerance * 1000
-    is_narrow = yield from mpc.is_negative(wide - floor)
-    widened = yield from mpc.multiply(is_narrow, floor - wide)
-    deviation = (wide + widened).claim(wide.bound + floor)
-    middles = [int(edge) for edge in _UNIT // 2 * (histogram.edges[:-1] + histogram.edges[1:])]
-    off = (mpc.constant(middles) - points[1]) * 1000
-    sides = []
-    for reach in (2, 4):
-        sides += [deviation * reach - off, deviation * reach + off]
-    beyond = yield from mpc.is_negative(concatenate(sides))
-    classes = beyond[:bins]
+    raw_deviation = (points[2] - points[0]) * 741
+    deviation_min = _UNIT * tolerance * 1000
+    is_narrow = yield from mpc.is_negative(raw_deviation - deviation_min)
+    correction = yield from mpc.multiply(is_narrow, deviation_min - raw_deviation)
+    deviation = (raw_deviation + correction).claim(raw_deviation.bound + deviation_min)
+    bin_centres = [int(edge) for edge in _UNIT // 2 * (histogram.edges[:-1] + histogram.edges[1:])]
+    distances = (mpc.constant(bin_centres) - points[1]) * 1000
+    margins = []
+    for multiple in (2, 4):
+        margins += [deviation * multiple - distances, deviation * multiple + distances]
+    is_beyond = yield from mpc.is_negative(concatenate(margins))
+    classes = is_beyond[:bins]
     for k in range(1, 4):
-        classes = classes + beyond[k * bins : (k + 1) * bins]
+        classes = classes + is_beyond[k * bins : (k + 1) * bins]
     rows = batch.rows("bin")
     source_count = len(batch.names)
-    grades = yield from mpc.inner(rows, classes.claim(2).tile(source_count), bins)
-    return grades.claim(2)
+    source_classes = yield from mpc.inner(rows, classes.claim(2).tile(source_count), bins)
+    return source_classes.claim(2)
 
 
 # -- few inputs: exact ---------------------------------------------------------------------------
@@ -401,33 +424,35 @@ def exact_quantiles(
     """Return the values at given cumulative weights, without sorting; x >= ``lower``."""
     shifted = x - lower
     bits = max((x.bound - lower).bit_length(), 1)
-    listed = None if all(weight == 1 for weight in weights) else [int(w) for w in weights]
-    selected = yield from by_rank(mpc, shifted.claim(2**bits - 1), list(ranks), bits, listed)
+    weight_list = None if all(weight == 1 for weight in weights) else [int(w) for w in weights]
+    selected = yield from by_rank(mpc, shifted.claim(2**bits - 1), list(ranks), bits, weight_list)
     return (selected + lower).claim(x.bound)
 
 
 def exact_between(
     mpc: Mpc, x: Shares, lower: int, weights: Sequence[int], low: int, high: int
 ) -> Steps[SharedStatistic]:
-    """Return the mean of the weight between two masses, exactly, and its spread.
+    """Return the mean of the weight between two cuts exactly, and its variance.
 
     The values are clipped to the two quantiles, whose public multiples are then subtracted.
     """
-    mass = sum(int(weight) for weight in weights)
-    invariant(0 <= low < high <= mass, "some weight lies between the cuts")
-    ranks = [low + 1 if low else 1, high if high < mass else mass]
+    total_weight = sum(int(weight) for weight in weights)
+    invariant(0 <= low < high <= total_weight, "some weight lies between the cuts")
+    ranks = [low + 1 if low else 1, high if high < total_weight else total_weight]
     clipped = x
-    ends = None
-    if low > 0 or high < mass:
-        ends = yield from exact_quantiles(mpc, x, lower, weights, ranks)
-        clipped = yield from clip(mpc, x, ends[0], ends[1])
-    weighed = clipped * [int(weight) for weight in weights]
-    first = clipped.weighted_sum([int(weight) for weight in weights]).claim(mass * x.bound)
-    squares = yield from mpc.inner(weighed, clipped)
-    square = yield from mpc.inner(first, first)
-    spread = squares.claim(mass * x.bound**2) * mass - square
-    numerator = first
-    if ends is not None:
-        numerator = first - ends[0] * low - ends[1] * (mass - high)
-    parts = concatenate([numerator, spread])
-    return SharedStatistic(parts, high - low, (high - low) ** 2, 0)
+    quantiles = None
+    if low > 0 or high < total_weight:
+        quantiles = yield from exact_quantiles(mpc, x, lower, weights, ranks)
+        clipped = yield from clip(mpc, x, quantiles[0], quantiles[1])
+    weighted = clipped * [int(weight) for weight in weights]
+    value_sum = clipped.weighted_sum([int(weight) for weight in weights]).claim(
+        total_weight * x.bound
+    )
+    squares = yield from mpc.inner(weighted, clipped)
+    square = yield from mpc.inner(value_sum, value_sum)
+    variance_numerator = squares.claim(total_weight * x.bound**2) * total_weight - square
+    numerator = value_sum
+    if quantiles is not None:
+        numerator = value_sum - quantiles[0] * low - quantiles[1] * (total_weight - high)
+    numerators = concatenate([numerator, variance_numerator])
+    return SharedStatistic(numerators, high - low, (high - low) ** 2, 0)

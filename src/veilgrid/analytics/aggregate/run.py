@@ -1,9 +1,15 @@
-"""Run one aggregation round on a local committee and update the reputations [figures 3]."""
+"""Run one aggregation round on a local committee and update the reputations [figures 3].
+
+A *source* is a meter or device that submits a reading, and a *round* is one execution of a query on
+one reading per source. A source's *behaviour class* says how far its reading was from the median,
+or that it was invalid or missing. The JSON key ``conduct`` lists the sources that were not near the
+median.
+"""
 
 from collections.abc import Mapping
 from dataclasses import dataclass, replace
 from functools import partial
-from typing import Any
+from typing import Any, Final
 
 import numpy as np
 
@@ -30,6 +36,13 @@ from veilgrid.grid.network import Floats
 from veilgrid.mpc.inputs.batch import ProgressCallback, no_progress
 from veilgrid.mpc.inputs.layout import Integers
 from veilgrid.mpc.session.run_local import SecureResult
+
+_JSON_NAMES: Final = {
+    Conduct.OFF: "off",
+    Conduct.FAR: "far",
+    Conduct.INVALID: "invalid",
+    Conduct.MISSING: "missing",
+}
 
 
 @dataclass(frozen=True, slots=True)
@@ -62,21 +75,23 @@ def aggregate_readings(
     query = AggregateQuery(question, readings.sources, trust)
     round_ = query.next_round(reputations)
     plan = round_.plan()
-    number = history.reserve(question.function) if history else None
+    round_number = history.reserve(question.function) if history else None
     try:
         run = _run_parties(round_, readings, config, progress)
     except VeilgridError:
-        if history and number:
-            history.fail(number)
+        if history and round_number:
+            history.fail(round_number)
         raise
     estimate, _ = query.answer(run.result, reputations)
     report = _report(plan, estimate, readings, config, run.result, run)
-    if history and number:
-        conducts = conduct_of(plan.names, run.result)
-        reputations = update_reputations(reputations, conducts, trust)
-        shares = dict(zip(plan.names, (plan.weights / plan.weights.sum()).tolist(), strict=True))
-        report |= {"round": number, "conduct": _list_deviations(conducts, reputations)}
-        history.complete(number, report, conducts, shares, reputations)
+    if history and round_number:
+        behaviours = conduct_of(plan.names, run.result)
+        reputations = update_reputations(reputations, behaviours, trust)
+        weight_shares = dict(
+            zip(plan.names, (plan.weights / plan.weights.sum()).tolist(), strict=True)
+        )
+        report |= {"round": round_number, "conduct": _list_deviations(behaviours, reputations)}
+        history.complete(round_number, report, behaviours, weight_shares, reputations)
     return AggregateRun(report, estimate, plan)
 
 
@@ -87,10 +102,10 @@ def _run_parties(
     progress: ProgressCallback,
 ) -> SecureResult:
     """Share the readings through gateways and run the parties."""
-    silent = tuple(row for row, value in enumerate(readings.values) if value is None)
+    missing_rows = tuple(row for row, value in enumerate(readings.values) if value is None)
     values = np.array([0.0 if value is None else value for value in readings.values], np.float64)
     plan = round_.plan()
-    gateways = Gateways(plan.names, silent)
+    gateways = Gateways(plan.names, missing_rows)
     inputs = {
         name: partial(_encode_rows, plan, values, rows)
         for name, rows in gateways.rows(plan.layout).items()
@@ -171,11 +186,11 @@ def _list_deviations(
     return [
         {
             "source": name,
-            "conduct": conduct.name.lower(),
+            "conduct": _JSON_NAMES[behaviour],
             "reliability": reputations[name].reliability(0.0),
             "brier": reputations[name].brier,
             "crps": reputations[name].crps,
         }
-        for name, conduct in conducts.items()
-        if conduct != Conduct.NEAR
+        for name, behaviour in conducts.items()
+        if behaviour != Conduct.NEAR
     ]

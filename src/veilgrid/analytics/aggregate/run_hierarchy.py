@@ -1,4 +1,9 @@
-"""Run ``aggregate --regions``: first each region, then the main committee [figures 4]."""
+"""Run ``aggregate --regions``: first each region, then the main committee [figures 4].
+
+A *source* is a meter or device that submits a reading, and a *round* is one execution of a query on
+one reading per source. A *flat* round has no regions. In the JSON output, ``way`` is the mode of
+``--regions``, and ``seen`` says who sees which values.
+"""
 
 import time
 from collections.abc import Sequence
@@ -135,37 +140,39 @@ def run_hierarchy(
         A committee ended without a result.
     """
     names = sorted(set(readings.regions))
-    effective = question
+    effective_spec = question
     if question.function not in SUMMED or any(entry.baseline for entry in readings.sources):
-        effective = replace(question, method="histogram")
-    round_ = AggregateRound(question=effective, sources=readings.sources, settings=trust)
+        effective_spec = replace(question, method="histogram")
+    round_ = AggregateRound(question=effective_spec, sources=readings.sources, settings=trust)
     plan = round_.plan()
     _check_regions(readings, names, plan, way)
-    steps = _to_fixed_point(plan, readings)
-    parts = []
+    fixed_point_values = _to_fixed_point(plan, readings)
+    region_sums = []
     for index, name in enumerate(names):
         rows = [row for row, region in enumerate(readings.regions) if region == name]
         if way == "clear":
-            parts.append(_sum_in_gateway(name, rows, plan, readings, steps))
+            region_sums.append(_sum_in_gateway(name, rows, plan, readings, fixed_point_values))
         else:
             committee = config.create(b"region", index + 1)
-            parts.append(_sum_in_committee(name, rows, round_, readings, committee, config))
-    active = [entry for entry in parts if entry.rows]
+            region_sums.append(_sum_in_committee(name, rows, round_, readings, committee, config))
+    active = [entry for entry in region_sums if entry.rows]
     parameters = CrossRegionalRound(
         round_=round_,
         regions=tuple(entry.region for entry in active),
         members=tuple(entry.rows for entry in active),
     )
-    top = _run_main_committee(parameters, active, steps, config)
-    result = dict(top.result)
-    lost = {
+    main_round = _run_main_committee(parameters, active, fixed_point_values, config)
+    result = dict(main_round.result)
+    dropped_sources = {
         plan.names[row]: "region"
         for entry in active
         for row in entry.rows
-        if entry.region in top.result["flags"]
+        if entry.region in main_round.result["flags"]
     }
-    result["flags"] = {name: why for entry in parts for name, why in entry.flags.items()} | lost
-    return HierarchyRun(plan, result, tuple(parts), top, way)
+    result["flags"] = {
+        name: reason for entry in region_sums for name, reason in entry.flags.items()
+    } | dropped_sources
+    return HierarchyRun(plan, result, tuple(region_sums), main_round, way)
 
 
 def _check_regions(
@@ -185,15 +192,15 @@ def _check_regions(
         advice = "use --regions clear, or leave --regions out"
         findings.append(Finding("--regions committee", problem, advice))
     if way == "committee":
-        fewest = max(plan.question.count_min, 2)
+        sources_min = max(plan.question.count_min, 2)
         findings += [
             Finding(
                 f"region {name}",
                 f"has {readings.regions.count(name)} source, so its committee would see readings",
-                f"put at least {fewest} sources in a region",
+                f"put at least {sources_min} sources in a region",
             )
             for name in names
-            if readings.regions.count(name) < fewest
+            if readings.regions.count(name) < sources_min
         ]
     if findings:
         raise InputError(findings)
@@ -204,29 +211,33 @@ def _to_fixed_point(plan: RoundPlan, readings: Readings) -> Integers:
     values = np.array([np.nan if value is None else value for value in readings.values], np.float64)
     if plan.usual is not None:
         values = values / plan.usual
-    steps = np.clip(np.nan_to_num(values * plan.scale, nan=2.0**52), -(2.0**52), 2.0**52)
-    return np.rint(steps).astype(np.int64)
+    fixed_point_values = np.clip(
+        np.nan_to_num(values * plan.scale, nan=2.0**52), -(2.0**52), 2.0**52
+    )
+    return np.rint(fixed_point_values).astype(np.int64)
 
 
 def _sum_in_gateway(
     name: str, rows: Sequence[int], plan: RoundPlan, readings: Readings, steps: Integers
 ) -> RegionSums:
     """Check and sum a region's readings in cleartext, as its gateway does."""
-    began = time.perf_counter()
-    flags, accepted, traffic = {}, [], 0
+    started = time.perf_counter()
+    rejections, accepted, byte_count = {}, [], 0
     for row in rows:
         value = readings.values[row]
         if value is None:
-            flags[plan.names[row]] = "missing"
+            rejections[plan.names[row]] = "missing"
             continue
-        traffic += len(msgspec.msgpack.encode((plan.names[row], value))) + _SIGNATURE
+        byte_count += len(msgspec.msgpack.encode((plan.names[row], value))) + _SIGNATURE
         if plan.lower[row] <= steps[row] <= plan.upper[row]:
             accepted.append(row)
         else:
-            flags[plan.names[row]] = "outside"
-    first, second = sums_of(plan, accepted, steps)
-    seconds = time.perf_counter() - began
-    return RegionSums(name, tuple(accepted), flags, first, second, seconds, traffic)
+            rejections[plan.names[row]] = "outside"
+    weighted_sum, sum_of_squares = sums_of(plan, accepted, steps)
+    seconds = time.perf_counter() - started
+    return RegionSums(
+        name, tuple(accepted), rejections, weighted_sum, sum_of_squares, seconds, byte_count
+    )
 
 
 def _sum_in_committee(
@@ -241,14 +252,16 @@ def _sum_in_committee(
     plan, layout = round_.plan(), parameters.layout
     encoded = layout.encode({"value": _to_fixed_point(plan, readings)[list(rows)]})
     inputs = {
-        plan.names[row]: None if readings.values[row] is None else line.tolist()
-        for row, line in zip(rows, encoded, strict=True)
+        plan.names[row]: None if readings.values[row] is None else vector.tolist()
+        for row, vector in zip(rows, encoded, strict=True)
     }
     run = run_round(parameters, committee, inputs, processes=config.processes)
     numbers = [int(text) for text in run.result["numbers"]]
-    accepted = tuple(rows[place] for place in run.result["counted"])
-    flags = dict(run.result["flags"])
-    return RegionSums(name, accepted, flags, numbers[0], sum(numbers[1:]), run.seconds, run.octets)
+    accepted = tuple(rows[position] for position in run.result["counted"])
+    rejections = dict(run.result["flags"])
+    return RegionSums(
+        name, accepted, rejections, numbers[0], sum(numbers[1:]), run.seconds, run.octets
+    )
 
 
 def _run_main_committee(

@@ -3,6 +3,10 @@
 A history is replayed in cleartext, with each round's weights computed from the earlier rounds as in
 :mod:`veilgrid.analytics.reputation.weights`. The replay yields the influence of each source and the
 Sobol indices of the parameters trim, tiers, decay and cap.
+
+A *source* is a meter or device that submits a reading, and a *round* is one execution of a query on
+one reading per source. A source's *tier* is its kind of operator (TSO, DSO, aggregator or
+household), which sets its base weight.
 """
 
 from collections.abc import Sequence
@@ -55,8 +59,8 @@ class Weighting:
 
     def settings(self) -> TrustSettings:
         """Return the corresponding reputation settings."""
-        part = (self.tiers - 1) / (max(TIERS.values()) - 1)
-        tiers = {name: 1 + (weight - 1) * part for name, weight in TIERS.items()}
+        fraction = (self.tiers - 1) / (max(TIERS.values()) - 1)
+        tiers = {name: 1 + (weight - 1) * fraction for name, weight in TIERS.items()}
         return TrustSettings(tiers=tiers, memory=self.decay, cap=self.cap)
 
 
@@ -98,8 +102,11 @@ class ReadingHistory:
     def __post_init__(self) -> None:
         """Check shapes."""
         shape = (len(self.labels), len(self.names))
-        is_fit = self.values.shape == self.is_present.shape == shape
-        invariant(is_fit and len(self.tiers) == shape[1], "one reading a round and source")
+        shapes_agree = self.values.shape == self.is_present.shape == shape
+        invariant(
+            shapes_agree and len(self.tiers) == shape[1],
+            "there is one reading per round and source",
+        )
         invariant(bool(np.isfinite(self.values).all()), "readings are finite")
 
     @property
@@ -111,7 +118,7 @@ class ReadingHistory:
 
     @property
     def span(self) -> float:
-        """Return the distance of the outermost bounds."""
+        """Return the range from the lowest to the highest bound."""
         return float(self.upper.max() - self.lower.min())
 
 
@@ -139,61 +146,74 @@ def trimmed_mean(values: Floats, weights: Floats, trim: float) -> float:
 
     As on shares, the cuts are at integer weights and may split a source's weight.
     """
-    mass = float(weights.sum())
-    invariant(mass > 0 and values.size > 0, "somebody counts")
-    cut = min(np.floor(trim * mass), np.floor((mass - 1) / 2)) if mass > 1 else 0.0
+    total_weight = float(weights.sum())
+    invariant(total_weight > 0 and values.size > 0, "at least one reading has weight")
+    cut = (
+        min(np.floor(trim * total_weight), np.floor((total_weight - 1) / 2))
+        if total_weight > 1
+        else 0.0
+    )
     order = np.argsort(values, kind="stable")
-    ends = np.cumsum(weights[order])
-    retained = np.minimum(ends, mass - cut) - np.maximum(ends - weights[order], cut)
+    cumulative = np.cumsum(weights[order])
+    retained = np.minimum(cumulative, total_weight - cut) - np.maximum(
+        cumulative - weights[order], cut
+    )
     retained = np.maximum(retained, 0.0)
     return float(np.dot(retained, values[order]) / retained.sum())
 
 
 def classify_deviations(values: Floats, weights: Floats, floor: float) -> npt.NDArray[np.int64]:
-    """Return 0, 1 or 2 for each reading: near the median, off, far off, as on shares.
+    """Return 0, 1 or 2 for each reading: its class of deviation from the median.
 
-    Off is beyond 2, far off beyond 4 robust standard deviations, which are at least ``floor``.
+    As on shares, class 1 is beyond 2 and class 2 is beyond 4 robust standard deviations, which are
+    at least ``floor``.
     """
     order = np.argsort(values, kind="stable")
-    ends = np.cumsum(weights[order])
-    at = np.searchsorted(ends, ends[-1] * np.array([0.25, 0.5, 0.75]), side="left")
-    low, middle, high = values[order][np.minimum(at, values.size - 1)]
+    cumulative = np.cumsum(weights[order])
+    quartile_indices = np.searchsorted(
+        cumulative, cumulative[-1] * np.array([0.25, 0.5, 0.75]), side="left"
+    )
+    low, median, high = values[order][np.minimum(quartile_indices, values.size - 1)]
     deviation = max((high - low) * 0.741, floor)
-    away = np.abs(values - middle) / max(deviation, 1e-300)
-    grades: npt.NDArray[np.int64] = (away > 2).astype(np.int64) + (away > 4)
-    return grades
+    distances = np.abs(values - median) / max(deviation, 1e-300)
+    classes: npt.NDArray[np.int64] = (distances > 2).astype(np.int64) + (distances > 4)
+    return classes
 
 
 def replay(rounds: ReadingHistory, weighting: Weighting, count_min: int = 2) -> Replay:
     """Replay all rounds, computing each round's weights from the rounds before it."""
     settings = weighting.settings()
-    standings: dict[str, Reputation] = {}
-    is_valid, sizes = rounds.is_valid, rounds.baseline
-    readings = rounds.values if sizes is None else rounds.values / sizes
+    reputations: dict[str, Reputation] = {}
+    is_valid, baselines = rounds.is_valid, rounds.baseline
+    readings = rounds.values if baselines is None else rounds.values / baselines
     span = _span_of_readings(rounds)
-    figures = np.zeros(len(rounds.labels))
-    shares = np.zeros(rounds.values.shape)
-    is_answered = is_valid.sum(axis=1) >= count_min
-    known: dict[tuple[Reputation, Conduct], Reputation] = {}
+    aggregates = np.zeros(len(rounds.labels))
+    weight_shares = np.zeros(rounds.values.shape)
+    has_result = is_valid.sum(axis=1) >= count_min
+    update_cache: dict[tuple[Reputation, Conduct], Reputation] = {}
     for k in range(len(rounds.labels)):
         reliabilities = reliabilities_of(
-            rounds.names, standings, settings, [None] * len(rounds.names)
+            rounds.names, reputations, settings, [None] * len(rounds.names)
         )
-        listed = None if sizes is None else sizes.tolist()
-        weights = weights_for(rounds.tiers, reliabilities, settings, listed).astype(np.float64)
+        baseline_list = None if baselines is None else baselines.tolist()
+        weights = weights_for(rounds.tiers, reliabilities, settings, baseline_list).astype(
+            np.float64
+        )
         weights = np.where(is_valid[k], weights, 0.0)
         valid = np.flatnonzero(is_valid[k])
-        if is_answered[k]:
-            shares[k] = weights / weights.sum()
-            figures[k] = trimmed_mean(readings[k, valid], weights[valid], weighting.trim)
-        levels = np.full(len(rounds.names), int(Conduct.INVALID))
-        levels[~rounds.is_present[k]] = int(Conduct.MISSING)
+        if has_result[k]:
+            weight_shares[k] = weights / weights.sum()
+            aggregates[k] = trimmed_mean(readings[k, valid], weights[valid], weighting.trim)
+        classes = np.full(len(rounds.names), int(Conduct.INVALID))
+        classes[~rounds.is_present[k]] = int(Conduct.MISSING)
         if valid.size:
-            levels[valid] = classify_deviations(readings[k, valid], weights[valid], span / BINS)
-        standings = _update_reputations(rounds.names, standings, levels, settings, known)
-    if sizes is not None:
-        figures = figures * float(sizes.mean())
-    return Replay(figures, shares, np.asarray(is_answered, np.bool_))
+            classes[valid] = classify_deviations(readings[k, valid], weights[valid], span / BINS)
+        reputations = _update_reputations(
+            rounds.names, reputations, classes, settings, update_cache
+        )
+    if baselines is not None:
+        aggregates = aggregates * float(baselines.mean())
+    return Replay(aggregates, weight_shares, np.asarray(has_result, np.bool_))
 
 
 @dataclass(frozen=True, slots=True)
@@ -224,13 +244,13 @@ def _update_reputations(
     known: dict[tuple[Reputation, Conduct], Reputation],
 ) -> dict[str, Reputation]:
     """Return all reputations after a round, computing identical updates only once."""
-    after = {}
-    for name, level in zip(names, levels.tolist(), strict=True):
-        key = (standings.get(name, Reputation()), Conduct(level))
+    updated = {}
+    for name, class_number in zip(names, levels.tolist(), strict=True):
+        key = (standings.get(name, Reputation()), Conduct(class_number))
         if key not in known:
             known[key] = update_reputations({name: key[0]}, {name: key[1]}, settings)[name]
-        after[name] = known[key]
-    return after
+        updated[name] = known[key]
+    return updated
 
 
 # -- influence -----------------------------------------------------------------------------------
@@ -266,38 +286,38 @@ def influences(
     """
     count = len(rounds.names)
     left_out, worst = np.zeros(count), np.zeros(count)
-    sizes = np.ones(count) if rounds.baseline is None else rounds.baseline
-    lower, upper = rounds.lower / sizes, rounds.upper / sizes
+    baselines = np.ones(count) if rounds.baseline is None else rounds.baseline
+    lower, upper = rounds.lower / baselines, rounds.upper / baselines
     span = max(_span_of_readings(rounds), 1e-300)
-    answered = np.flatnonzero(replayed.is_answered)[-last:]
-    for k in answered.tolist():
+    recent_rounds = np.flatnonzero(replayed.is_answered)[-last:]
+    for k in recent_rounds.tolist():
         valid = np.flatnonzero(rounds.is_valid[k])
         values, weights = (
-            (rounds.values[k] / sizes)[valid],
+            (rounds.values[k] / baselines)[valid],
             _to_integer_weights(replayed.weights[k, valid]),
         )
-        base = trimmed_mean(values, weights, weighting.trim)
+        unperturbed = trimmed_mean(values, weights, weighting.trim)
         for position, source in enumerate(valid.tolist()):
-            moved = values.copy()
+            perturbed = values.copy()
             for bound in (lower[source], upper[source]):
-                moved[position] = bound
-                shifted = trimmed_mean(moved, weights, weighting.trim)
-                worst[source] = max(worst[source], abs(shifted - base) / span)
-            rest = np.arange(valid.size) != position
-            without = trimmed_mean(values[rest], weights[rest], weighting.trim)
-            left_out[source] = max(left_out[source], abs(without - base) / span)
-    shares = replayed.weights[answered].max(axis=0, initial=0.0)
-    listed = [
-        Influence(name, float(left_out[k]), float(worst[k]), float(shares[k]))
+                perturbed[position] = bound
+                shifted = trimmed_mean(perturbed, weights, weighting.trim)
+                worst[source] = max(worst[source], abs(shifted - unperturbed) / span)
+            is_other = np.arange(valid.size) != position
+            without = trimmed_mean(values[is_other], weights[is_other], weighting.trim)
+            left_out[source] = max(left_out[source], abs(without - unperturbed) / span)
+    weight_shares = replayed.weights[recent_rounds].max(axis=0, initial=0.0)
+    results = [
+        Influence(name, float(left_out[k]), float(worst[k]), float(weight_shares[k]))
         for k, name in enumerate(rounds.names)
     ]
-    return sorted(listed, key=lambda influence: -influence.worst)
+    return sorted(results, key=lambda influence: -influence.worst)
 
 
 def _to_integer_weights(shares: Floats) -> Floats:
     """Convert weight shares back to integer weights, on which the cuts are made."""
-    whole: Floats = np.maximum(np.rint(shares / shares.max() * 4096), 1.0)
-    return whole
+    weights: Floats = np.maximum(np.rint(shares / shares.max() * 4096), 1.0)
+    return weights
 
 
 def warnings_of(
@@ -312,34 +332,36 @@ def warnings_of(
     """Return warnings where one source could shift, block or decide a result."""
     warnings = []
     limit = influence_cap(len(rounds.names), weighting.settings())
-    swaying = [influence for influence in ranked if influence.worst > limit]
-    if swaying:
-        first = swaying[0]
-        more = f" and {len(swaying) - 1} more" if len(swaying) > 1 else ""
+    excessive = [influence for influence in ranked if influence.worst > limit]
+    if excessive:
+        first = excessive[0]
+        others = f" and {len(excessive) - 1} more" if len(excessive) > 1 else ""
         warnings.append(
-            f"{first.source}{more} could move a result by {first.worst:.1%} of the range, more "
+            f"{first.source}{others} could move a result by {first.worst:.1%} of the range, more "
             f"than the cap of {limit:.1%}; trim more, lower the cap, or add sources"
         )
     counts = rounds.is_valid.sum(axis=1)
-    close = [rounds.labels[k] for k in np.flatnonzero(counts == count_min)]
-    if close:
+    marginal_rounds = [rounds.labels[k] for k in np.flatnonzero(counts == count_min)]
+    if marginal_rounds:
         warnings.append(
-            f"round {close[-1]} had just {count_min} valid readings; any one source missing would "
-            "have stopped it"
+            f"round {marginal_rounds[-1]} had just {count_min} valid readings; any one source "
+            "missing would have stopped it"
         )
-    stopped = [rounds.labels[k] for k in np.flatnonzero(counts < count_min)]
-    if stopped:
+    failed_rounds = [rounds.labels[k] for k in np.flatnonzero(counts < count_min)]
+    if failed_rounds:
         warnings.append(
-            f"round {stopped[-1]} had fewer than {count_min} valid readings and no result"
+            f"round {failed_rounds[-1]} had fewer than {count_min} valid readings and no result"
         )
     if rating is not None and ranked:
-        reach = ranked[0].worst * rounds.span
-        near = np.abs(replayed.figures - rating) <= reach
-        decided = [rounds.labels[k] for k in np.flatnonzero(near & replayed.is_answered)]
-        if decided:
+        shift_max = ranked[0].worst * rounds.span
+        is_near_rating = np.abs(replayed.figures - rating) <= shift_max
+        decisive_rounds = [
+            rounds.labels[k] for k in np.flatnonzero(is_near_rating & replayed.is_answered)
+        ]
+        if decisive_rounds:
             warnings.append(
-                f"in round {decided[-1]} one source could decide on which side of {rating:g} the "
-                "result lies"
+                f"in round {decisive_rounds[-1]} one source could decide on which side of "
+                f"{rating:g} the result lies"
             )
     return warnings
 
@@ -370,7 +392,7 @@ class SobolIndex:
 
 
 def problem() -> dict[str, object]:
-    """Return the parameters and their ranges as SALib names them."""
+    """Return the parameters and their ranges in SALib's format."""
     bounds = [list(RANGES[name]) for name in RANGES]
     return {"num_vars": len(RANGES), "names": list(RANGES), "bounds": bounds}
 
@@ -415,7 +437,7 @@ def indices(outputs: Floats, seed: int) -> list[SobolIndex]:
         return [SobolIndex(name, 0.0, 0.0, 0.0, 0.0) for name in RANGES]
     from SALib.analyze import sobol
 
-    # SALib takes a seed of 0 for none.
+    # SALib treats a seed of 0 as no seed.
     analysis = sobol.analyze(problem(), outputs, calc_second_order=False, seed=seed + 1)
     return [
         SobolIndex(name, *(float(analysis[key][k]) for key in ("S1", "ST", "S1_conf", "ST_conf")))

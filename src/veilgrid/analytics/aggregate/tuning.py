@@ -2,6 +2,9 @@
 
 The rounds are split by time. Parameter sets are compared on the earlier rounds, and the best one is
 recommended only if it also beats the current parameters on the later rounds.
+
+A *source* is a meter or device that submits a reading, and a *round* is one execution of a query on
+one reading per source.
 """
 
 from collections.abc import Mapping, Sequence
@@ -41,22 +44,24 @@ def targets(rounds: ReadingHistory, events: RoundLabels) -> tuple[Indices, Float
     If only the faulty sources are known, the true value is the plain mean of the other valid
     readings.
     """
-    indices, truths = [], []
-    sizes = rounds.baseline
-    for k, label in enumerate(rounds.labels):
-        if label in events.truths:
+    indices, true_values = [], []
+    baselines = rounds.baseline
+    for k, round_number in enumerate(rounds.labels):
+        if round_number in events.truths:
             indices.append(k)
-            truths.append(events.truths[label])
-        elif label in events.bad:
-            good = np.array([name not in events.bad[label] for name in rounds.names])
-            accepted = good & rounds.is_valid[k]
+            true_values.append(events.truths[round_number])
+        elif round_number in events.bad:
+            is_honest = np.array([name not in events.bad[round_number] for name in rounds.names])
+            accepted = is_honest & rounds.is_valid[k]
             if not accepted.any():
                 continue
             indices.append(k)
             values = rounds.values[k, accepted]
-            scale = 1.0 if sizes is None else float(sizes.mean() / sizes[accepted].mean())
-            truths.append(float(values.mean()) * scale)
-    return np.array(indices, np.int64), np.array(truths, np.float64)
+            scale = (
+                1.0 if baselines is None else float(baselines.mean() / baselines[accepted].mean())
+            )
+            true_values.append(float(values.mean()) * scale)
+    return np.array(indices, np.int64), np.array(true_values, np.float64)
 
 
 def errors_of(replayed: Replay, indices: Indices, truths: Floats) -> Floats:
@@ -122,23 +127,25 @@ def tune(
     """
     if not 0.1 <= held_out <= 0.9:
         raise InputError([Finding("--held-out", f"found {held_out:g}, expected 0.1..0.9")])
-    invariant(len(tried) > 0, "something was tried")
-    indices, truths = targets(rounds, events)
-    later = max(round(held_out * indices.size), 1)
-    earlier = indices.size - later
-    if earlier < 3 or later < 2:
+    invariant(len(tried) > 0, "there is at least one candidate")
+    indices, true_values = targets(rounds, events)
+    held_out_count = max(round(held_out * indices.size), 1)
+    training_count = indices.size - held_out_count
+    if training_count < 3 or held_out_count < 2:
         problem = f"{indices.size} labelled rounds can be used, at least 5 are needed"
         raise InputError([Finding("EVENTS", problem, "label more rounds, or leave it out")])
 
     def score(replayed: Replay) -> tuple[float, float]:
-        errors = errors_of(replayed, indices, truths)
-        return float(errors[:earlier].mean()), float(errors[earlier:].mean())
+        errors = errors_of(replayed, indices, true_values)
+        return float(errors[:training_count].mean()), float(errors[training_count:].mean())
 
-    before = score(default[1])
-    best, best_errors = default[0], before
+    default_errors = score(default[1])
+    best, best_errors = default[0], default_errors
     for weighting, replayed in tried:
         errors = score(replayed)
         if errors[0] < best_errors[0]:
             best, best_errors = weighting, errors
-    is_better = best != default[0] and best_errors[1] < before[1]
-    return TuningResult(best, is_better, earlier, later, *best_errors, *before)
+    is_better = best != default[0] and best_errors[1] < default_errors[1]
+    return TuningResult(
+        best, is_better, training_count, held_out_count, *best_errors, *default_errors
+    )

@@ -1,6 +1,10 @@
 """Validation of the arguments of the analytics functions.
 
 Errors name an argument as its command-line option: ``--daily-epsilon`` is ``daily_epsilon``.
+
+A *feed* (option ``--feed``) is a noisy running total that is published after every interval. A
+source's *tier* is its kind of operator (TSO, DSO, aggregator or household), which sets its base
+weight.
 """
 
 from collections.abc import Iterator, Mapping, Sequence
@@ -107,7 +111,7 @@ class AggregateOptions:
         """Return the request, or raise an :class:`InputError` that lists the invalid arguments."""
         errors: list[Finding] = []
         with collect(errors):
-            question = AggregateSpec(
+            spec = AggregateSpec(
                 function=self.function,
                 level=self.level,
                 trim=self.trim,
@@ -120,22 +124,22 @@ class AggregateOptions:
         with collect(errors):
             config = self._committee()
         with collect(errors):
-            trust = TrustSettings(tiers=_parse_tiers(self.tiers))
+            reputation_settings = TrustSettings(tiers=_parse_tiers(self.tiers))
         errors += self._check_combinations()
         with collect(errors):
             privacy = self._privacy()
             feed = self._feed(privacy)
         if errors:
             raise InputError(errors)
-        return AggregateRequest(question, config, trust, privacy, feed)
+        return AggregateRequest(spec, config, reputation_settings, privacy, feed)
 
     def _committee(self) -> CommitteeConfig:
         kind = "sum" if self.function in _LINEAR else "median"
         degree = (
             threshold.default_degree(self.parties, kind) if self.degree is None else self.degree
         )
-        hardest = kind if self.history is None else "median"  # Reputations need the median.
-        threshold.check(self.parties, degree, hardest, where=lambda name: f"--{name}")
+        required_kind = kind if self.history is None else "median"  # Reputations need the median.
+        threshold.check(self.parties, degree, required_kind, where=lambda name: f"--{name}")
         return CommitteeConfig(
             parties=self.parties, degree=degree, seed=self.seed, processes=self.processes
         )

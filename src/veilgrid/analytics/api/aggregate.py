@@ -1,4 +1,10 @@
-"""``veilgrid.aggregate``: a private statistic of a table of readings [figures 3]."""
+"""``veilgrid.aggregate``: a private statistic of a table of readings [figures 3].
+
+A *source* is a meter or device that submits a reading. A source's *tier* is its kind of operator
+(TSO, DSO, aggregator or household), which sets its base weight. The column ``baseline`` is its
+expected reading, and ``usual`` its median at comparable times. The JSON key ``remarks`` holds the
+warnings about the input.
+"""
 
 from collections.abc import Mapping
 from contextlib import nullcontext
@@ -131,34 +137,36 @@ def aggregate(
         seed=seed,
     )
     request = options.validate()
-    question, config, trust = request.question, request.config, request.trust
+    spec, config, reputation_settings = request.question, request.config, request.trust
     source = open_table(readings, "readings", observer.progress)
     source.check_size(INPUTS_MAX, "sources")
     table, unit, warnings = read_readings(
         source, skips_bad_rows=skip_bad_rows, is_series=feed is not None
     )
-    notes = {"unit": unit, "remarks": observer.report_warnings(warnings)}
+    input_fields = {"unit": unit, "remarks": observer.report_warnings(warnings)}
     if request.feed is not None:
-        report = publish_feed(table, question, request.feed, config, observer.privacy_notice)
-        return AggregateResult.from_report(report | notes)
+        report = publish_feed(table, spec, request.feed, config, observer.privacy_notice)
+        return AggregateResult.from_report(report | input_fields)
     plot_data = None  # The page of a noisy result must not show the readings.
     if request.privacy is not None:
         report, estimate = private_aggregate(
-            table, question, request.privacy, config, trust, observer.privacy_notice
+            table, spec, request.privacy, config, reputation_settings, observer.privacy_notice
         )
     else:
         with RoundHistory(options.history) if options.history else nullcontext() as store:
             if regions is None:
-                run = aggregate_readings(table, question, config, trust, store, observer.progress)
+                run = aggregate_readings(
+                    table, spec, config, reputation_settings, store, observer.progress
+                )
             else:
-                run, _ = aggregate_by_region(table, question, config, regions, trust)
-            shares = (
+                run, _ = aggregate_by_region(table, spec, config, regions, reputation_settings)
+            weight_shares = (
                 [(past.number, past.shares) for past in store.rounds() if past.shares]
                 if store
                 else []
             )
         report, estimate = run.report, run.estimate
-        plot_data = AggregatePlotData(run.plan, table.values, shares)
+        plot_data = AggregatePlotData(run.plan, table.values, weight_shares)
     if options.rating is not None:
         report |= check_rating(estimate, options.rating, options.measured)
-    return AggregateResult.from_report(report | notes, plot_data=plot_data)
+    return AggregateResult.from_report(report | input_fields, plot_data=plot_data)

@@ -1,4 +1,7 @@
-"""``veilgrid.capacity``: the firm capacity of a fleet whose devices may fail [figures 5]."""
+"""``veilgrid.capacity``: the firm capacity of a fleet whose devices may fail [figures 5].
+
+The JSON key ``remarks`` holds the warnings about the input.
+"""
 
 from veilgrid.analytics.aggregate.confidence import FLEET_LEVEL
 from veilgrid.analytics.api._options import check_seed
@@ -67,8 +70,8 @@ def capacity(
         problem = f"has fewer than {APPROXIMATED_MIN} devices, so capacity_kw is a rough estimate"
         advice = "it is exact if there are only a few device sizes; certified_kw is always valid"
         warnings.append(Finding(source.name, problem, advice))
-    remarks = observer.report_warnings(warnings)
+    warning_texts = observer.report_warnings(warnings)
     report = compute_capacity(
         table, confidence, step_kw=step_kw, seed=seed, progress=observer.progress
     )
-    return CapacityResult.from_report(report | {"remarks": remarks})
+    return CapacityResult.from_report(report | {"remarks": warning_texts})

@@ -1,4 +1,8 @@
-"""``veilgrid.clear_market``: a double auction on secret-shared orders [figures 6]."""
+"""``veilgrid.clear_market``: a double auction on secret-shared orders [figures 6].
+
+A *round* is one clearing of the market. A *capability* is the verified quantity that a participant
+is able to trade. The JSON key ``remarks`` holds the warnings about the input.
+"""
 
 from collections.abc import Sequence
 from os import PathLike
@@ -81,11 +85,13 @@ def clear_market(
     books, units, warnings = _read_rounds(
         sources, with_bus=scenario is not None, skip_bad_rows=skip_bad_rows
     )
-    payments, more = (
+    payments, transfer_warnings = (
         ([], []) if transfers is None else read_transfers(open_table(transfers, "transfers"))
     )
     network = scenario if isinstance(scenario, Scenario | None) else open_scenario(str(scenario))
-    remarks = observer.report_warnings([*warnings, *more, *(network.remarks if network else ())])
+    warning_texts = observer.report_warnings(
+        [*warnings, *transfer_warnings, *(network.remarks if network else ())]
+    )
 
     def clear_next(orders: Orders, index: int) -> dict[str, Any]:
         round_seed = None if seed is None else int(seed) + index
@@ -109,7 +115,7 @@ def clear_market(
         for entry in report.get("rounds", ())
     )
     return MarketResult.from_report(
-        report | {"remarks": remarks, "units": units}, rounds=rounds, plot_data=books[-1][1]
+        report | {"remarks": warning_texts, "units": units}, rounds=rounds, plot_data=books[-1][1]
     )
 
 
@@ -129,13 +135,14 @@ def _read_rounds(
     for source in sources:
         with collect(errors):
             source.check_size(ORDERS_MAX, "orders")
-            orders, stated, more = read_orders(
+            orders, table_units, table_warnings = read_orders(
                 source, with_bus=with_bus, skips_bad_rows=skip_bad_rows
             )
             books.append((source.name, orders))
-            warnings += more
+            warnings += table_warnings
             units = {
-                key: unit if units.get(key, unit) == unit else "" for key, unit in stated.items()
+                key: unit if units.get(key, unit) == unit else ""
+                for key, unit in table_units.items()
             }
     if errors:
         raise InputError(errors)

@@ -29,7 +29,7 @@ class Observer:
     privacy_notice: Callable[[str], None] = _ignore
 
     def report_warnings(self, warnings: Iterable[Finding]) -> list[str]:
-        """Pass on the distinct warnings and return them as the ``remarks`` of a JSON object."""
+        """Pass on the distinct warnings and return their texts for the JSON key ``remarks``."""
         distinct = list(dict.fromkeys(warnings))
         self.input_warnings(distinct)
         return [str(warning) for warning in distinct]

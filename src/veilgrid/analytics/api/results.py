@@ -1,6 +1,10 @@
 """Typed results of :func:`~veilgrid.aggregate`, ``capacity`` and ``clear_market``.
 
 Attributes have the names of the JSON keys of the corresponding command (docs/cli.md).
+
+A *source* is a meter or device that submits a reading, and a *round* is one execution of a query on
+one reading per source. A *feed* (option ``--feed``) is a noisy running total that is published
+after every interval.
 """
 
 import json
@@ -62,7 +66,11 @@ class RejectedSource:
 
 @dataclass(frozen=True, slots=True)
 class SourceConduct:
-    """A source that was not near the median, with its reliability and forecast scores."""
+    """A source that was not near the median, with its reliability and forecast scores.
+
+    ``conduct`` is ``off`` (beyond 2 robust standard deviations), ``far`` (beyond 4), ``invalid`` or
+    ``missing``.
+    """
 
     source: str
     conduct: str
@@ -73,7 +81,7 @@ class SourceConduct:
 
 @dataclass(frozen=True, slots=True)
 class PlausibilityCheck:
-    """The result of checking an aggregate's physical plausibility, with any faults."""
+    """The physical plausibility check of an aggregate; ``faults`` lists the failed checks."""
 
     passed: bool
     faults: tuple[str, ...]
@@ -81,7 +89,11 @@ class PlausibilityCheck:
 
 @dataclass(frozen=True, slots=True)
 class BudgetState:
-    """The privacy budget of a day after a release; ``repeated`` marks a stored, free answer."""
+    """The privacy budget of a day after a release.
+
+    ``course`` holds pairs of a release count and the cumulative epsilon. ``repeated`` is true if a
+    stored result was returned at no cost.
+    """
 
     file: str
     day: str
@@ -95,7 +107,10 @@ class BudgetState:
 
 @dataclass(frozen=True, slots=True)
 class PrivacyReport:
-    """The differential privacy guarantee of a result and the noise that provides it."""
+    """The differential privacy guarantee of a result and the noise that provides it.
+
+    ``noise`` says who added the noise, and ``silent_parties`` lists the parties that failed to.
+    """
 
     epsilon: float
     delta: float
@@ -124,7 +139,11 @@ class FeedInterval:
 
 @dataclass(frozen=True, slots=True)
 class FeedReport:
-    """All releases of a running total so far; ``way`` names the mechanism that was chosen."""
+    """All releases of a running total so far.
+
+    ``way`` names the chosen mechanism, ``errors`` holds the predicted error of every mechanism, and
+    ``each`` lists the releases.
+    """
 
     intervals: int
     per_day: int
@@ -146,7 +165,11 @@ class RegionCost:
 
 @dataclass(frozen=True, slots=True)
 class RegionsReport:
-    """The cost of the regional stage and of the cross-regional stage; it holds no regional sums."""
+    """The cost of the regional stage and of the cross-regional stage, without regional sums.
+
+    ``way`` is the mode of ``regions``, ``seen`` says who sees which values, and ``each`` lists the
+    regions.
+    """
 
     way: str
     seen: str
@@ -183,7 +206,8 @@ class AggregateResult(QueryResult):
     rating, overloaded, loading, electrical_check
         None unless ``rating`` was given.
     round, conduct
-        Set if ``history`` was given.
+        The round's number and the sources that deviated from the median; set if ``history`` was
+        given.
     """
 
     function: str
@@ -360,7 +384,8 @@ class MarketResult(QueryResult):
     rounds
         The individual rounds if several tables or a history were given; otherwise empty.
     number, bids, joined, left, weights
-        Set on the elements of ``rounds``.
+        The round's number, the name of its table, the participants that joined or left since the
+        previous round, and the reduced weights; set on the elements of ``rounds``.
     zones, network
         Set on a single round if ``scenario`` was given.
     """

@@ -2,6 +2,10 @@
 
 A device reports its available power like any other reading, as a value with its bin and its offset
 in the bin. The bounds and failure probabilities of all devices are public.
+
+A *round* is one execution of a query on one set of inputs. A *layout* defines the named parts of a
+client's input vector and the constraints that the parties check on shares. In the opened result,
+``figures`` holds the JSON fields of the capacity.
 """
 
 from collections.abc import Mapping
@@ -76,13 +80,13 @@ class FleetCapacity(CapacityQuery):
 
     def __init__(self, fleet: Fleet, confidence: float, count_min: int) -> None:
         is_exact = method_for(len(fleet.names)) == "counts"
-        history = group_failure_probabilities(fleet.history) if is_exact else fleet.history
+        failure_model = group_failure_probabilities(fleet.history) if is_exact else fleet.history
         scale, edges = _edges_of(fleet, is_exact=is_exact)
         lower, upper = (
             np.rint(bound * scale).astype(np.int64) for bound in (fleet.lower_kw, fleet.upper_kw)
         )
         super().__init__(
-            history,
+            failure_model,
             fleet.scenarios,
             confidence,
             Bins((edges[:-1] / scale).astype(np.float64), fleet.step_kw),
@@ -97,7 +101,7 @@ class FleetCapacity(CapacityQuery):
                 f"with at most {EXACT_MAX} devices, the result reveals how many have which size; "
                 "somebody who knows the devices may be able to guess their owners"
             )
-        if (history.failure != fleet.history.failure).any():
+        if (failure_model.failure != fleet.history.failure).any():
             self.remarks.append(
                 f"failure probabilities shared by fewer than {GROUP_MIN} devices are raised to "
                 "those of similar devices, so that no device can be identified by them"
@@ -165,21 +169,21 @@ def _edges_of(fleet: Fleet, *, is_exact: bool) -> tuple[float, Integers]:
 
     The last bin begins at the largest possible capacity.
     """
-    low, top = float(fleet.lower_kw.min()), float(fleet.upper_kw.max())
+    low, high = float(fleet.lower_kw.min()), float(fleet.upper_kw.max())
     if fleet.step_kw:
-        first, last = np.floor(low / fleet.step_kw), np.ceil(top / fleet.step_kw)
+        first, last = np.floor(low / fleet.step_kw), np.ceil(high / fleet.step_kw)
         if last - first >= BIN_COUNT:
-            problem = f"is {fleet.step_kw:g} with capacities from {low:g} to {top:g} kW"
+            problem = f"is {fleet.step_kw:g} with capacities from {low:g} to {high:g} kW"
             advice = f"at most {BIN_COUNT - 1} steps, or leave it out"
             raise InputError([Finding("--step", problem, advice)])
         return _WIDTH / fleet.step_kw, _WIDTH * np.arange(first, last + 2, dtype=np.int64)
-    count = BIN_COUNT if top > low else 2
-    scale = _WIDTH * (count - 2) / (top - low) if top > low else _WIDTH / top
+    count = BIN_COUNT if high > low else 2
+    scale = _WIDTH * (count - 2) / (high - low) if high > low else _WIDTH / high
     first = int(np.rint(low * scale))
-    even = first + _WIDTH * np.arange(count, dtype=np.int64)
+    uniform_edges = first + _WIDTH * np.arange(count, dtype=np.int64)
     if not is_exact:
-        return scale, even
-    # Sizes that a few devices have are bins of their own.
+        return scale, uniform_edges
+    # In a small fleet, every bound of a device is also a bin edge.
     sizes = np.rint(np.concatenate([fleet.lower_kw, fleet.upper_kw]) * scale).astype(np.int64)
-    inner = np.unique(np.concatenate([sizes, even[even <= sizes.max()]]))
-    return scale, np.append(inner, inner[-1] + 1)
+    edges = np.unique(np.concatenate([sizes, uniform_edges[uniform_edges <= sizes.max()]]))
+    return scale, np.append(edges, edges[-1] + 1)

@@ -1,9 +1,13 @@
 """MPC programs for the firm capacity of a fleet whose devices may fail [figures 5].
 
 A device sends a one-hot vector over public capacity bins and its offset within the bin. Every
-summed quantity, in particular the cumulant generating function (log-moments), is a public linear
+summed quantity, in particular the cumulant generating function (CGF), is a public linear
 function of that input, so a device cannot send inconsistent moments. Failure probabilities are
 public. The same code runs on shares and on cleartext.
+
+A *scenario* is a common shock, with its own failure probabilities. A *layout* defines the named
+parts of a client's input vector and the constraints that the parties check on shares. The part
+``bin`` is the one-hot vector, ``part`` is the offset, and ``fill`` is their product.
 """
 
 from collections.abc import Sequence
@@ -88,18 +92,20 @@ class Bins:
             Some capacities are outside the bins; the error lists them.
         """
         capacities = np.asarray(capacities_kw, np.float64)
-        bad = np.flatnonzero(
+        invalid = np.flatnonzero(
             ~(np.isfinite(capacities) & (capacities >= 0) & (capacities <= self.top_kw))
         )
-        if bad.size:
+        if invalid.size:
             expected = f"expected 0..{self.top_kw:g} kW"
-            listed = [Finding(f"device {i}", f"found {capacities[i]:g} kW", expected) for i in bad]
-            raise InputError(listed)
+            errors = [
+                Finding(f"device {i}", f"found {capacities[i]:g} kW", expected) for i in invalid
+            ]
+            raise InputError(errors)
         bins = np.searchsorted(self.edges_kw, capacities, side="right") - 1
-        above = np.append(self.edges_kw, self.edges_kw[-1] + 1.0)
-        share = (capacities - self.edges_kw[bins]) / (above[bins + 1] - self.edges_kw[bins])
-        parts = np.clip(np.floor(share * FILL_STEPS), 0, FILL_STEPS - 1).astype(np.int64)
-        return self.layout().encode({"bin": bins, "part": parts})
+        edges = np.append(self.edges_kw, self.edges_kw[-1] + 1.0)
+        fractions = (capacities - self.edges_kw[bins]) / (edges[bins + 1] - self.edges_kw[bins])
+        offsets = np.clip(np.floor(fractions * FILL_STEPS), 0, FILL_STEPS - 1).astype(np.int64)
+        return self.layout().encode({"bin": bins, "part": offsets})
 
 
 def bins_of(low_kw: float, top_kw: float, step_kw: float = 0.0) -> Bins:
@@ -108,7 +114,7 @@ def bins_of(low_kw: float, top_kw: float, step_kw: float = 0.0) -> Bins:
     With a step that gives at most 64 multiples, bins are those; otherwise edges grow by a
     constant factor from ``low_kw``.
     """
-    invariant(0 <= low_kw <= top_kw and top_kw > 0, "bounds of capacity rise")
+    invariant(0 <= low_kw <= top_kw and top_kw > 0, "the capacity bounds are ordered and not all 0")
     count = round(top_kw / step_kw) if step_kw else 0
     if 0 < count <= BIN_COUNT and abs(count * step_kw - top_kw) < 1e-9 * top_kw:
         return Bins((np.arange(count + 1) * step_kw).astype(np.float64), step_kw)
@@ -137,7 +143,7 @@ class FailureModel:
 
     def __post_init__(self) -> None:
         """Reject values that are not probabilities."""
-        invariant(self.failure.shape[0] == len(self.weights), "a row of probabilities a scenario")
+        invariant(self.failure.shape[0] == len(self.weights), "each scenario has a row")
         invariant(len(self.weights) <= SCENARIO_COUNT_MAX, "at most 16 scenarios")
         invariant(bool(abs(self.weights.sum() - 1) < 1e-9), "scenarios' probabilities sum to one")
         invariant(
@@ -151,7 +157,7 @@ class FailureModel:
 
 @dataclass(frozen=True, slots=True, eq=False)
 class Classes:
-    """Failure probabilities, represented as mixtures of two adjacent public levels.
+    """Failure probabilities, represented as mixtures of two adjacent public values.
 
     Attributes
     ----------
@@ -168,21 +174,25 @@ class Classes:
 
 
 def _classes(failure: Floats) -> Classes:
-    levels = np.unique(failure)
-    if len(levels) > CLASS_COUNT_MAX:
-        inner = levels[(levels > 0) & (levels < 1)]
-        odds = np.log(inner / (1 - inner))
-        spaced = np.linspace(odds.min(), odds.max(), CLASS_COUNT_MAX - 2)
-        near = coarse(1 / (1 + np.exp(-spaced)))
-        near[0], near[-1] = inner.min(), inner.max()
-        ends = levels[(levels == 0) | (levels == 1)]
-        levels = np.unique(np.concatenate([near, ends]))
-    below = np.clip(np.searchsorted(levels, failure, side="right") - 1, 0, len(levels) - 1)
-    above = np.minimum(below + 1, len(levels) - 1)
-    width = np.where(above > below, levels[above] - levels[below], 1.0)
+    probabilities = np.unique(failure)
+    if len(probabilities) > CLASS_COUNT_MAX:
+        interior = probabilities[(probabilities > 0) & (probabilities < 1)]
+        log_odds = np.log(interior / (1 - interior))
+        spaced = np.linspace(log_odds.min(), log_odds.max(), CLASS_COUNT_MAX - 2)
+        grid = coarse(1 / (1 + np.exp(-spaced)))
+        grid[0], grid[-1] = interior.min(), interior.max()
+        extremes = probabilities[(probabilities == 0) | (probabilities == 1)]
+        probabilities = np.unique(np.concatenate([grid, extremes]))
+    lower_class = np.clip(
+        np.searchsorted(probabilities, failure, side="right") - 1, 0, len(probabilities) - 1
+    )
+    upper_class = np.minimum(lower_class + 1, len(probabilities) - 1)
+    width = np.where(
+        upper_class > lower_class, probabilities[upper_class] - probabilities[lower_class], 1.0
+    )
     # Rounded up: a device counts as failing a little too often, never too rarely.
-    weight = np.ceil((failure - levels[below]) / width * _CLASS_STEPS).astype(np.int64)
-    return Classes(levels, below.astype(np.int64), np.clip(weight, 0, _CLASS_STEPS))
+    weight = np.ceil((failure - probabilities[lower_class]) / width * _CLASS_STEPS).astype(np.int64)
+    return Classes(probabilities, lower_class.astype(np.int64), np.clip(weight, 0, _CLASS_STEPS))
 
 
 # -- sums over devices -----------------------------------------------------------------------------
@@ -202,10 +212,10 @@ class Tally:
     fills: tuple[Shares, ...]
 
     def plus(self, other: "Tally", factor: int = 1) -> "Tally":
-        """Return the sum with ``factor`` times another tally."""
+        """Return these sums plus ``factor`` times the other sums."""
 
-        def added(mine: tuple[Shares, ...], theirs: tuple[Shares, ...]) -> tuple[Shares, ...]:
-            pairs = zip(mine, theirs, strict=True)
+        def added(left: tuple[Shares, ...], right: tuple[Shares, ...]) -> tuple[Shares, ...]:
+            pairs = zip(left, right, strict=True)
             return tuple((a + b * factor).claim(a.bound) for a, b in pairs)
 
         return Tally(added(self.counts, other.counts), added(self.fills, other.fills))
@@ -235,10 +245,10 @@ def tally(
         it to :data:`FILL_STEPS` per bin.
     """
     block_sums = [
-        _tally_block(part, classes, rows[block_rows], capacity, fill)
-        for block_rows, part in batch.parts()
+        _tally_block(block, classes, rows[block_rows], capacity, fill)
+        for block_rows, block in batch.parts()
     ]
-    counts, fills = (
+    counts, offset_sums = (
         tuple(reduce(add, sums).claim(bound) for sums in zip(*blocks, strict=True))
         for blocks, bound in zip(
             zip(*block_sums, strict=True),
@@ -246,7 +256,7 @@ def tally(
             strict=True,
         )
     )
-    return Tally(counts, fills)
+    return Tally(counts, offset_sums)
 
 
 def _tally_block(
@@ -256,46 +266,50 @@ def _tally_block(
     capacity: int,
     inside: tuple[str, int],
 ) -> tuple[list[Shares], list[Shares]]:
-    """Return counts and fills by class of the clients of a batch whose shares are stored."""
-    counts, fills = [], []
+    """Return the counts and offset sums by class for a batch whose shares are stored."""
+    counts, offset_sums = [], []
     for failure_classes in classes:
-        below, weight = failure_classes.below[rows], failure_classes.above_weight[rows]
-        hot, fill = [], []
-        for level in range(len(failure_classes.levels)):
-            share = np.where(below == level, _CLASS_STEPS - weight, 0)
-            share = share + np.where(below + 1 == level, weight, 0)
-            hot.append(batch.column_sums("bin", share))
-            fill.append(batch.column_sums(inside[0], share) * inside[1])
+        lower_class, weight = failure_classes.below[rows], failure_classes.above_weight[rows]
+        class_counts, class_offsets = [], []
+        for class_index in range(len(failure_classes.levels)):
+            class_weights = np.where(lower_class == class_index, _CLASS_STEPS - weight, 0)
+            class_weights = class_weights + np.where(lower_class + 1 == class_index, weight, 0)
+            class_counts.append(batch.column_sums("bin", class_weights))
+            class_offsets.append(batch.column_sums(inside[0], class_weights) * inside[1])
         bound = capacity * _CLASS_STEPS
-        counts.append(concatenate(hot).claim(bound))
-        fills.append(concatenate(fill).claim(bound * FILL_STEPS))
-    return counts, fills
+        counts.append(concatenate(class_counts).claim(bound))
+        offset_sums.append(concatenate(class_offsets).claim(bound * FILL_STEPS))
+    return counts, offset_sums
 
 
-# -- log-moments -----------------------------------------------------------------------------------
+# -- cumulant generating functions -----------------------------------------------------------------
 
 
 def log_moments(levels: Floats, capacities: Floats, points: Floats) -> tuple[Floats, ...]:
-    """Return a device's log-moment and its derivatives: three times (point, class, bin).
+    """Return a device's CGF and its first two derivatives, each as (point, class, bin).
 
     ``K(s) = log(p + (1 - p) exp(s c))`` for capacity ``c`` that is lost with probability ``p``.
     The tables are applied to shares, so they must be identical at all parties.
     """
     p = levels[None, :, None]
-    there = (1 - p) * exponential(points[:, None, None] * capacities[None, None, :])
-    share = there / (p + there)
-    return logarithm(p + there), share * capacities, share * (1 - share) * capacities**2
+    available_term = (1 - p) * exponential(points[:, None, None] * capacities[None, None, :])
+    tilted_probability = available_term / (p + available_term)
+    return (
+        logarithm(p + available_term),
+        tilted_probability * capacities,
+        tilted_probability * (1 - tilted_probability) * capacities**2,
+    )
 
 
 def _apply_tables(tables: Floats, counts: Shares, fills: Shares, *, up: bool = False) -> Shares:
-    """Apply functions of capacity (function, class, bin), linear within bins, to a tally."""
+    """Apply functions of capacity (function, class, bin), linear within bins, to the sums."""
     scaled = tables * _SCALE
-    whole = (np.ceil(scaled) if up else np.rint(scaled)).astype(np.int64)
-    rise = np.zeros_like(whole)
-    rise[:, :, :-1] = whole[:, :, 1:] - whole[:, :, :-1]
-    shape = (len(whole), -1)
-    steady = public_matrix(whole.reshape(shape), counts)
-    return steady * FILL_STEPS + public_matrix(rise.reshape(shape), fills)
+    integers = (np.ceil(scaled) if up else np.rint(scaled)).astype(np.int64)
+    slopes = np.zeros_like(integers)
+    slopes[:, :, :-1] = integers[:, :, 1:] - integers[:, :, :-1]
+    shape = (len(integers), -1)
+    at_lower_edges = public_matrix(integers.reshape(shape), counts)
+    return at_lower_edges * FILL_STEPS + public_matrix(slopes.reshape(shape), fills)
 
 
 def _open_sums(mpc: Mpc, parts: Sequence[Shares], height: int) -> Steps[Floats]:
@@ -342,40 +356,45 @@ def saddlepoint_capacity(
     """Estimate the firm capacity by the saddlepoint approximation.
 
     The program first opens each scenario's sums of capacity, mean and variance. It then opens the
-    log-moments with two derivatives, and the values for the certified bound, at points derived from
+    CGF with two derivatives, and the values for the certified bound, at points derived from
     them.
     """
-    sizes, miss = bins.edges_kw / bins.top_kw, 1.0 - confidence
+    sizes, shortfall_probability = bins.edges_kw / bins.top_kw, 1.0 - confidence
     zero = np.zeros(1)
-    first = []
-    for counts, fills, failure_classes in zip(sums.counts, sums.fills, classes, strict=True):
+    moment_sums = []
+    for counts, offset_sums, failure_classes in zip(sums.counts, sums.fills, classes, strict=True):
         _, mean, variance = log_moments(failure_classes.levels, sizes, zero)
-        all_of_it = np.broadcast_to(sizes, mean.shape)
-        first.append(_apply_tables(np.concatenate([all_of_it, mean, variance]), counts, fills))
-    opened = yield from _open_sums(mpc, first, 3)
+        installed = np.broadcast_to(sizes, mean.shape)
+        moment_sums.append(
+            _apply_tables(np.concatenate([installed, mean, variance]), counts, offset_sums)
+        )
+    opened = yield from _open_sums(mpc, moment_sums, 3)
     moments = Moments(opened[:, 1], np.maximum(opened[:, 2], 0.0))
     points = points_of(moments)
-    tried = bound_points_of(moments, history.weights, miss)
-    parts, gaps = [], []
+    bound_points = bound_points_of(moments, history.weights, shortfall_probability)
+    parts, mixture_errors = [], []
     for j, failure_classes in enumerate(classes):
         tables = log_moments(failure_classes.levels, sizes, points[j])
         central = _apply_tables(np.concatenate(tables), sums.counts[j], sums.fills[j])
-        values, _, _ = log_moments(failure_classes.levels, sizes, -tried)
+        values, _, _ = log_moments(failure_classes.levels, sizes, -bound_points)
         upper = _apply_tables(values, sums.counts[j], sums.fills[j], up=True)
         parts.append(concatenate([central, upper]))
-        gaps.append(_mixing_gaps(failure_classes, values))
+        mixture_errors.append(_mixing_gaps(failure_classes, values))
     width = points.shape[1]
-    opened_more = yield from _open_sums(mpc, parts, 3 * width + len(tried))
-    logs = LogMoments(points, *(opened_more[:, k * width : (k + 1) * width] for k in range(3)))
-    floor = chernoff_bound(
-        tried, opened_more[:, 3 * width :] + np.stack(gaps), history.weights, miss
+    opened_cgf = yield from _open_sums(mpc, parts, 3 * width + len(bound_points))
+    cgf = LogMoments(points, *(opened_cgf[:, k * width : (k + 1) * width] for k in range(3)))
+    certified = chernoff_bound(
+        bound_points,
+        opened_cgf[:, 3 * width :] + np.stack(mixture_errors),
+        history.weights,
+        shortfall_probability,
     )
     tail = tail_of(
-        logs,
+        cgf,
         history.weights,
-        miss,
+        shortfall_probability,
         installed=float(opened[0, 0]),
-        floor=floor,
+        floor=certified,
         step=bins.step_kw / bins.top_kw,
         levels=levels,
     )
@@ -405,7 +424,7 @@ def exact_capacity(
     """Open a small fleet's device counts per size and compute its capacity exactly.
 
     This is for at most :data:`EXACT_MAX` devices whose capacities are bin edges. The saddlepoint
-    approximation is inaccurate there, and the log-moments would reveal as much as the counts.
+    approximation is inaccurate there, and the CGF would reveal as much as the counts.
     """
     numbers = yield from mpc.open(concatenate(sums.counts))
     width, start, tables = len(bins.edges_kw), 0, []
@@ -415,12 +434,12 @@ def exact_capacity(
         tables.append(np.rint(counts).reshape(-1, width))
         start += size
     sizes = bins.edges_kw / bins.top_kw
-    occupied = [failure_classes.levels for failure_classes in classes]
-    pairs = list(zip(occupied, tables, strict=True))
+    probabilities = [failure_classes.levels for failure_classes in classes]
+    pairs = list(zip(probabilities, tables, strict=True))
     mean = np.array([float((1 - p) @ table @ sizes) for p, table in pairs])
     variance = np.array([float((p * (1 - p)) @ table @ sizes**2) for p, table in pairs])
-    miss = 1.0 - confidence
-    tail = exact_tail(sizes, occupied, tables, history.weights, miss, levels)
+    shortfall_probability = 1.0 - confidence
+    tail = exact_tail(sizes, probabilities, tables, history.weights, shortfall_probability, levels)
     unit = bins.top_kw
     return Capacity(
         float(history.weights @ mean) * unit,
@@ -435,10 +454,10 @@ def exact_capacity(
 
 
 def _mixing_gaps(failure_classes: Classes, values: Floats) -> Floats:
-    """Return by how much mixing two classes may understate log-moments: (point,).
+    """Return by how much mixing two classes may understate the CGF: (point,).
 
-    A log-moment is concave in the failure probability, so a mixture lies below it; by how much at
-    most is the same for all capacities of a bin and added for every device.
+    The CGF is concave in the failure probability, so a mixture lies below it. The largest error
+    over all bins is added once for every device that is a mixture.
     """
     mixed = np.flatnonzero(
         (failure_classes.above_weight > 0) & (failure_classes.above_weight < _CLASS_STEPS)
@@ -446,13 +465,15 @@ def _mixing_gaps(failure_classes: Classes, values: Floats) -> Floats:
     if not mixed.size:
         return np.zeros(values.shape[0])
     low, high = values[:, :-1], values[:, 1:]
-    spread = np.diff(failure_classes.levels)[None, :, None]
-    slope_low = np.expm1(high - low) / spread  # Derivative at the lower class, of log(A + B p).
-    chord = (high - low) / spread
+    class_widths = np.diff(failure_classes.levels)[None, :, None]
+    slope_low = (
+        np.expm1(high - low) / class_widths
+    )  # Derivative at the lower class, of log(A + B p).
+    chord = (high - low) / class_widths
     with np.errstate(divide="ignore", invalid="ignore"):
-        at = 1.0 / chord - 1.0 / slope_low
-        most = np.log1p(slope_low * at) - chord * at
-    worst = np.nan_to_num(np.maximum(most, 0.0)).max(axis=2)
+        maximiser = 1.0 / chord - 1.0 / slope_low
+        errors = np.log1p(slope_low * maximiser) - chord * maximiser
+    worst = np.nan_to_num(np.maximum(errors, 0.0)).max(axis=2)
     counts = np.bincount(failure_classes.below[mixed], minlength=len(failure_classes.levels) - 1)[
         : worst.shape[1]
     ]

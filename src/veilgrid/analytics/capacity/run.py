@@ -39,13 +39,15 @@ def public_bins(capacities_kw: Floats, step_kw: float | None) -> Bins:
         return bins_of(1.0, 1.0, 1.0)
     if len(capacities_kw) <= EXACT_MAX:
         return Bins(np.unique(np.concatenate([[0.0], positive])))
-    low, top = float(positive.min()), float(positive.max())
+    low, high = float(positive.min()), float(positive.max())
     if step_kw is None:
-        units = np.rint(positive * 1e6)
-        whole = bool((np.abs(units - positive * 1e6) < 1e-6 * np.maximum(units, 1.0)).all())
-        fits = whole and float(units.max()) < 2**53
-        step_kw = math.gcd(*(int(unit) for unit in units)) / 1e6 if fits else 0.0
-    return bins_of(low, top, step_kw or 0.0)
+        milliwatts = np.rint(positive * 1e6)
+        are_integers = bool(
+            (np.abs(milliwatts - positive * 1e6) < 1e-6 * np.maximum(milliwatts, 1.0)).all()
+        )
+        fits = are_integers and float(milliwatts.max()) < 2**53
+        step_kw = math.gcd(*(int(unit) for unit in milliwatts)) / 1e6 if fits else 0.0
+    return bins_of(low, high, step_kw or 0.0)
 
 
 def compute_capacity(

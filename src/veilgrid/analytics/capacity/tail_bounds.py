@@ -1,7 +1,11 @@
-"""Quantiles, a Chernoff bound and tail means from summed log-moments [figures 5.3].
+"""Quantiles, a Chernoff bound and tail means of a fleet's available power [figures 5.3].
 
 All values here are public, because the committee has opened the sums. Power is in units of the
 largest possible device capacity, and ``s`` is in the inverse of that unit.
+
+The cumulant generating function (CGF) of the available power is the sum of those of the devices. A
+*scenario* is a common shock, with its own failure probabilities, and the *certified* bound is the
+Chernoff lower bound on the firm capacity.
 """
 
 from collections.abc import Callable, Sequence
@@ -20,7 +24,7 @@ from veilgrid.grid.network import Floats
 POINTS: Final = np.array(
     [-9.0, -6.0, -4.5, -3.5, -2.7, -2.0, -1.4, -0.8, -0.3, 0.3, 0.8, 1.5, 2.2, 3.2, 4.5, 7.0]
 )
-"""Sixteen public points, in standard deviations, at which log-moments are opened."""
+"""Sixteen public points, in standard deviations, at which the CGF is opened."""
 
 BOUND_FACTORS: Final = np.array([0.25, 0.5, 0.7, 0.85, 1.0, 1.25, 1.7, 4.0])
 """Candidate points of the certified bound, as multiples of the optimum for a normal sum."""
@@ -45,7 +49,7 @@ class Moments:
 
 @dataclass(frozen=True, slots=True)
 class LogMoments:
-    """Sums of log-moments and their derivatives at the points of each scenario.
+    """The CGF of the sum and its derivatives at the points of each scenario.
 
     Attributes
     ----------
@@ -80,23 +84,23 @@ class Tail:
 
 def points_of(moments: Moments) -> Floats:
     """Return the points of each scenario: (scenario, point)."""
-    spread = np.sqrt(np.maximum(moments.variance, 0.0))
-    scale = np.maximum(spread, _SPREAD_MIN * np.maximum(moments.mean, 1.0))
+    deviation = np.sqrt(np.maximum(moments.variance, 0.0))
+    scale = np.maximum(deviation, _SPREAD_MIN * np.maximum(moments.mean, 1.0))
     return coarse(np.clip(POINTS[None, :] / scale[:, None], -POINT_MAX, POINT_MAX))
 
 
 def bound_points_of(moments: Moments, weights: Floats, miss: float) -> Floats:
     """Return the candidate points of the certified bound, shared by all scenarios: (point,)."""
-    tried = np.geomspace(1e-6, POINT_MAX, 400)
-    exponents = -np.outer(moments.mean, tried) + np.outer(moments.variance, tried**2) / 2
-    best = int(np.argmax(_bounds(tried, exponents, weights, miss)))
-    return coarse(np.minimum(np.unique(tried[best] * BOUND_FACTORS), POINT_MAX))
+    candidates = np.geomspace(1e-6, POINT_MAX, 400)
+    exponents = -np.outer(moments.mean, candidates) + np.outer(moments.variance, candidates**2) / 2
+    best = int(np.argmax(_bounds(candidates, exponents, weights, miss)))
+    return coarse(np.minimum(np.unique(candidates[best] * BOUND_FACTORS), POINT_MAX))
 
 
 def chernoff_bound(points: Floats, values: Floats, weights: Floats, miss: float) -> float:
-    """Return a power that the sum falls below with a probability of at most ``miss``.
+    """Return a power that the sum falls below with a probability of at most the given one.
 
-    ``values`` (scenario, point) are log-moments at minus ``points``, none too small. Markov's
+    ``values`` (scenario, point) are upper bounds on the CGF at minus ``points``. Markov's
     inequality for ``exp(-s C)`` at any one point proves the bound (Chernoff; the largest of them
     is the entropic value at risk of Ahmadi-Javid 2012).
     """
@@ -107,41 +111,50 @@ def chernoff_bound(points: Floats, values: Floats, weights: Floats, miss: float)
 def _bounds(points: Floats, values: Floats, weights: Floats, miss: float) -> Floats:
     with np.errstate(divide="ignore"):
         logs = np.log(weights)[:, None] + values
-    top = logs.max(axis=0)
-    mixed = top + np.log(np.exp(logs - top).sum(axis=0))
+    largest = logs.max(axis=0)
+    mixed = largest + np.log(np.exp(logs - largest).sum(axis=0))
     return np.asarray((np.log(miss) - mixed) / points)
 
 
 class _Scenario:
-    """The distribution of the sum under one scenario, from its log-moments."""
+    """The distribution of the sum under one scenario, from its CGF."""
 
     def __init__(self, points: Floats, value: Floats, slope: Floats, curve: Floats, step: float):
         order = np.argsort(slope)
         points, value, slope, curve = (row[order] for row in (points, value, slope, curve))
-        root = np.sign(points) * np.sqrt(np.maximum(2.0 * (points * slope - value), 0.0))
-        wide = 2.0 / step * np.sinh(np.clip(points * step / 2.0, -300, 300)) if step else points
-        saddle = wide * np.sqrt(np.maximum(curve, 0.0))
-        good = (np.abs(root) > 1e-6) & (np.abs(saddle) > 1e-12) & (root * saddle > 0)
-        scores = root[good] + np.log(saddle[good] / root[good]) / root[good]
-        places = slope[good]
-        increasing = _increasing_indices(places, scores)
-        self._places, self._scores = places[increasing], scores[increasing]
+        signed_root = np.sign(points) * np.sqrt(np.maximum(2.0 * (points * slope - value), 0.0))
+        lattice_points = (
+            2.0 / step * np.sinh(np.clip(points * step / 2.0, -300, 300)) if step else points
+        )
+        standardised = lattice_points * np.sqrt(np.maximum(curve, 0.0))
+        is_usable = (
+            (np.abs(signed_root) > 1e-6)
+            & (np.abs(standardised) > 1e-12)
+            & (signed_root * standardised > 0)
+        )
+        scores = (
+            signed_root[is_usable]
+            + np.log(standardised[is_usable] / signed_root[is_usable]) / signed_root[is_usable]
+        )
+        powers = slope[is_usable]
+        increasing = _increasing_indices(powers, scores)
+        self._places, self._scores = powers[increasing], scores[increasing]
         self._centre = float(np.mean(slope))
         if len(self._places) >= 2:
             self._inner = PchipInterpolator(self._places, self._scores)
-            ends = np.diff(self._scores[[0, 1, -2, -1]])[[0, 2]]
-            gaps = np.diff(self._places[[0, 1, -2, -1]])[[0, 2]]
-            self._slopes = ends / gaps
+            score_rises = np.diff(self._scores[[0, 1, -2, -1]])[[0, 2]]
+            power_rises = np.diff(self._places[[0, 1, -2, -1]])[[0, 2]]
+            self._slopes = score_rises / power_rises
 
     def score(self, x: Floats) -> Floats:
         """Return the normal score of the probability to stay below each ``x``."""
         if len(self._places) < 2:
             return np.where(x < self._centre, -40.0, 40.0)
         low, high = self._places[0], self._places[-1]
-        inner = self._inner(np.clip(x, low, high))
+        interpolated = self._inner(np.clip(x, low, high))
         below = np.minimum(x - low, 0.0) * self._slopes[0]
         above = np.maximum(x - high, 0.0) * self._slopes[1]
-        return np.asarray(inner + below + above)
+        return np.asarray(interpolated + below + above)
 
 
 def _increasing_indices(places: Floats, scores: Floats) -> list[int]:
@@ -171,7 +184,7 @@ def tail_of(
     Parameters
     ----------
     logs
-        The log-moments of each scenario.
+        The CGF of each scenario.
     weights : (scenario,), sum 1
         Probabilities of the scenarios.
     miss : 0..1
@@ -186,21 +199,21 @@ def tail_of(
         Probabilities of further quantiles.
     """
     invariant(bool(abs(weights.sum() - 1.0) < 1e-9), "probabilities of scenarios add up to one")
-    parts = [
+    scenarios = [
         _Scenario(logs.points[j], logs.value[j], logs.slope[j], logs.curvature[j], step)
         for j in range(len(weights))
     ]
 
-    def below(x: Floats) -> Floats:
-        scores = np.stack([part.score(x) for part in parts])
+    def cdf(x: Floats) -> Floats:
+        scores = np.stack([scenario.score(x) for scenario in scenarios])
         return np.asarray(weights @ ndtr(scores))
 
-    quantiles = _quantiles(below, np.array([miss, *levels]), installed, step)
+    quantiles = _quantiles(cdf, np.array([miss, *levels]), installed, step)
     quantile = max(float(quantiles[0]), floor)
     return Tail(
         quantile=quantile,
         certified=floor,
-        shortfall_mean=min(max(_mean_below(below, quantile, miss, step), floor), quantile),
+        shortfall_mean=min(max(_mean_below(cdf, quantile, miss, step), floor), quantile),
         levels=np.asarray(levels, dtype=np.float64),
         quantiles=quantiles[1:],
     )
@@ -223,10 +236,10 @@ def _mean_below(below: _Below, quantile: float, miss: float, step: float) -> flo
     if quantile <= 0.0:
         return 0.0
     if step and quantile / step <= 10 * _STEPS:
-        places = ((np.arange(round(quantile / step)) + 0.5) * step).astype(np.float64)
-        return quantile - float(below(places).sum()) * step / miss
-    places = np.linspace(0.0, quantile, 10 * _STEPS + 1)
-    return quantile - float(np.trapezoid(below(places), places)) / miss
+        powers = ((np.arange(round(quantile / step)) + 0.5) * step).astype(np.float64)
+        return quantile - float(below(powers).sum()) * step / miss
+    powers = np.linspace(0.0, quantile, 10 * _STEPS + 1)
+    return quantile - float(np.trapezoid(below(powers), powers)) / miss
 
 
 def exact_tail(
@@ -243,9 +256,9 @@ def exact_tail(
     ----------
     places : (bin,)
         Capacities.
-    levels : one a scenario, (class,)
+    levels : one per scenario, (class,)
         Probabilities of failure.
-    counts : one a scenario, (class, bin)
+    counts : one per scenario, (class, bin)
         The number of devices in each class and bin.
     weights : (scenario,), sum 1
         Probabilities of the scenarios.
@@ -255,47 +268,50 @@ def exact_tail(
         Probabilities of further quantiles.
     """
     sums, masses = [], []
-    tried = np.geomspace(1e-6, POINT_MAX, 400)
-    values = np.zeros((len(counts), len(tried)))
+    candidates = np.geomspace(1e-6, POINT_MAX, 400)
+    values = np.zeros((len(counts), len(candidates)))
     for j, table in enumerate(counts):
-        at, mass = np.zeros(1), np.ones(1)
+        support, mass = np.zeros(1), np.ones(1)
         for row, column in zip(*np.nonzero(table), strict=True):
             p, size, count = levels[j][row], places[column], int(table[row, column])
-            there = np.arange(count + 1)
-            at, mass = _merge_atoms(
-                np.add.outer(at, there * size), np.outer(mass, binom.pmf(there, count, 1 - p))
+            available_counts = np.arange(count + 1)
+            support, mass = _merge_atoms(
+                np.add.outer(support, available_counts * size),
+                np.outer(mass, binom.pmf(available_counts, count, 1 - p)),
             )
             with np.errstate(divide="ignore"):
-                values[j] += count * np.logaddexp(np.log(p), np.log1p(-p) - tried * size)
-        sums.append(at)
+                values[j] += count * np.logaddexp(np.log(p), np.log1p(-p) - candidates * size)
+        sums.append(support)
         masses.append(weights[j] * mass)
-    at, mass = _merge_atoms(np.concatenate(sums), np.concatenate(masses))
-    running = np.cumsum(mass)
+    support, mass = _merge_atoms(np.concatenate(sums), np.concatenate(masses))
+    cumulative = np.cumsum(mass)
 
-    def place(level: float) -> int:
-        return min(int(np.searchsorted(running, level + 1e-12, side="right")), len(at) - 1)
+    def quantile_index(level: float) -> int:
+        return min(int(np.searchsorted(cumulative, level + 1e-12, side="right")), len(support) - 1)
 
-    last = place(miss)
-    before = float(running[last - 1]) if last else 0.0
-    worst = float(at[:last] @ mass[:last]) + max(miss - before, 0.0) * float(at[last])
-    floor = min(chernoff_bound(tried, values, weights, miss), float(at[last]))
+    last = quantile_index(miss)
+    before = float(cumulative[last - 1]) if last else 0.0
+    tail_sum = float(support[:last] @ mass[:last]) + max(miss - before, 0.0) * float(support[last])
+    certified = min(chernoff_bound(candidates, values, weights, miss), float(support[last]))
     return Tail(
-        quantile=float(at[last]),
-        certified=floor,
-        shortfall_mean=min(max(worst / miss, floor), float(at[last])),
+        quantile=float(support[last]),
+        certified=certified,
+        shortfall_mean=min(max(tail_sum / miss, certified), float(support[last])),
         levels=np.asarray(quantile_levels, dtype=np.float64),
-        quantiles=np.array([at[place(level)] for level in quantile_levels], dtype=np.float64),
+        quantiles=np.array(
+            [support[quantile_index(level)] for level in quantile_levels], dtype=np.float64
+        ),
     )
 
 
 def _merge_atoms(at: Floats, mass: Floats) -> tuple[Floats, Floats]:
     """Merge equal support points, or nearly equal ones if there are very many."""
     flat = at.reshape(-1)
-    grain = 1e-12 if flat.size <= ATOMS_MAX else 1.0 / ATOMS_MAX
-    scale = max(float(flat.max()), 1.0) * grain
-    units, where = np.unique(np.rint(flat / scale), return_inverse=True)
-    added = np.bincount(where.reshape(-1), mass.reshape(-1), len(units))
-    return units * scale, np.asarray(added, np.float64)
+    resolution = 1e-12 if flat.size <= ATOMS_MAX else 1.0 / ATOMS_MAX
+    scale = max(float(flat.max()), 1.0) * resolution
+    units, indices = np.unique(np.rint(flat / scale), return_inverse=True)
+    merged = np.bincount(indices.reshape(-1), mass.reshape(-1), len(units))
+    return units * scale, np.asarray(merged, np.float64)
 
 
 def normal_quantile(moments: Moments, weights: Floats, miss: float) -> float:

@@ -21,7 +21,7 @@ from veilgrid.errors import Finding, InputError, invariant
 Floats = npt.NDArray[np.float64]
 
 TAIL: Final = 1e-15
-"""Probability that may be cut off a distribution; it counts as unlimited loss."""
+"""Probability that may be cut off a distribution; it counts as infinite loss."""
 
 _ROUNDING: Final = 1e-13  # rounding error of the fast Fourier transform
 _STEP: Final = 1e-3
@@ -83,36 +83,36 @@ def gaussian_loss(sigma: float, sensitivity: int) -> Loss:
 
     Parameters
     ----------
-    sigma : > 0, steps
+    sigma : > 0, fixed-point units
         Parameter of the discrete Gaussian.
-    sensitivity : > 0, steps
+    sensitivity : > 0, fixed-point units
         Largest change of the statistic by one device.
 
     Returns
     -------
     Loss
-        Exact but for cut tails: the loss is linear in the noise.
+        Exact except for the truncated tails, because the loss is linear in the noise.
     """
-    reach = int(9.0 * sigma + 2)
-    values = np.arange(-reach, reach + 1)
+    radius = int(9.0 * sigma + 2)
+    values = np.arange(-radius, radius + 1)
     masses = np.exp(-(values.astype(np.float64) ** 2) / (2 * sigma**2))
     slope = sensitivity / sigma**2
-    start = slope * -reach + sensitivity**2 / (2 * sigma**2)
+    start = slope * -radius + sensitivity**2 / (2 * sigma**2)
     return Loss(start, slope, masses / masses.sum(), TAIL)
 
 
 def skellam_loss(variance: float, sensitivity: int) -> Loss:
-    """Return the loss of one release with Skellam noise of that variance, steps squared."""
-    reach = int(9.0 * math.sqrt(variance) + 40 + sensitivity)
-    values = np.arange(-reach, reach + 1)
-    scaled = ive(np.abs(values).astype(np.float64), variance)
-    usable = scaled > 1e-290
-    logs = np.log(scaled, where=usable, out=np.full(scaled.size, -np.inf))
-    moved = np.full(scaled.size, -np.inf)
-    moved[: moved.size - sensitivity] = logs[sensitivity:]
-    # The neighbour's noise must also be in the table; what is not counts as unlimited loss.
-    known = usable & np.isfinite(moved)
-    loss, mass = logs[known] - moved[known], scaled[known]
+    """Return the loss of one release with Skellam noise of that variance, in squared units."""
+    radius = int(9.0 * math.sqrt(variance) + 40 + sensitivity)
+    values = np.arange(-radius, radius + 1)
+    probabilities = ive(np.abs(values).astype(np.float64), variance)
+    usable = probabilities > 1e-290
+    logs = np.log(probabilities, where=usable, out=np.full(probabilities.size, -np.inf))
+    shifted_logs = np.full(probabilities.size, -np.inf)
+    shifted_logs[: shifted_logs.size - sensitivity] = logs[sensitivity:]
+    # The neighbour's noise must also be in the table; what is not counts as infinite loss.
+    is_finite = usable & np.isfinite(shifted_logs)
+    loss, mass = logs[is_finite] - shifted_logs[is_finite], probabilities[is_finite]
     step = max(_STEP * sensitivity / math.sqrt(variance), 1e-9)
     bins = np.ceil(loss / step).astype(np.int64)
     first = int(bins.min())
@@ -123,43 +123,46 @@ def skellam_loss(variance: float, sensitivity: int) -> Loss:
 def compose(parts: Sequence[tuple[Loss, int]]) -> Loss:
     """Return the loss of independent releases, given as distributions with their counts.
 
-    Parts with one step are added exactly; other steps are replaced by a finer one, rounded up.
+    Distributions on the same grid are composed exactly. Otherwise they are first rounded up to a
+    finer common grid.
     """
-    chosen = [(loss, count) for loss, count in parts if count > 0]
-    if not chosen:
+    present = [(loss, count) for loss, count in parts if count > 0]
+    if not present:
         return Loss(0.0, _STEP, np.ones(1))
-    steps = {loss.step for loss, _ in chosen}
+    steps = {loss.step for loss, _ in present}
     if len(steps) > 1:
-        step = _common_step(chosen)
-        chosen = [(loss.regrid(step), count) for loss, count in chosen]
-    step = chosen[0][0].step
-    start = sum(loss.start * count for loss, count in chosen)
-    longest = sum((loss.masses.size - 1) * count for loss, count in chosen) + 1
-    shift, needed = 0, longest
-    if longest > _WHOLE:
-        low, high = _window(chosen)
+        step = _common_step(present)
+        present = [(loss.regrid(step), count) for loss, count in present]
+    step = present[0][0].step
+    start = sum(loss.start * count for loss, count in present)
+    full_length = sum((loss.masses.size - 1) * count for loss, count in present) + 1
+    shift, length = 0, full_length
+    if full_length > _WHOLE:
+        low, high = _window(present)
         shift = max(math.floor((low - start) / step), 0)
-        needed = min(math.ceil((high - start) / step) - shift + 2, longest - shift)
-    if needed > _SIZE_MAX:
+        length = min(math.ceil((high - start) / step) - shift + 2, full_length - shift)
+    if length > _SIZE_MAX:
         raise InputError([Finding("accountant", "losses spread too far", "use more noise")])
-    size = 1 << max(needed - 1, 1).bit_length()
+    size = 1 << max(length - 1, 1).bit_length()
     spectrum = np.ones(size // 2 + 1, np.complex128)
     finite_mass = 1.0
-    for loss, count in chosen:
-        folded = np.bincount(np.arange(loss.masses.size) % size, loss.masses, size)
-        spectrum *= np.fft.rfft(folded) ** count
+    for loss, count in present:
+        wrapped = np.bincount(np.arange(loss.masses.size) % size, loss.masses, size)
+        spectrum *= np.fft.rfft(wrapped) ** count
         finite_mass *= (1.0 - loss.unlimited) ** count
     masses = np.maximum(np.fft.irfft(spectrum, size), 0.0)
     masses = np.roll(masses, -(shift % size))
-    cut = 2 * TAIL if longest - shift > size or shift else 0.0
-    return Loss(start + shift * step, step, masses, min(1.0 - finite_mass + cut + _ROUNDING, 1.0))
+    truncated_mass = 2 * TAIL if full_length - shift > size or shift else 0.0
+    return Loss(
+        start + shift * step, step, masses, min(1.0 - finite_mass + truncated_mass + _ROUNDING, 1.0)
+    )
 
 
 def _common_step(parts: Sequence[tuple[Loss, int]]) -> float:
-    """Return a step whose rounding adds less than a thousandth of the spread."""
-    spread = math.sqrt(sum(count * _variance(loss) for loss, count in parts))
+    """Return a step whose rounding adds less than a thousandth of the deviation."""
+    deviation = math.sqrt(sum(count * _variance(loss) for loss, count in parts))
     total = sum(count for _, count in parts)
-    return max(min(2e-3 * spread / total, 1e-4), 20 * spread / _SIZE_MAX)
+    return max(min(2e-3 * deviation / total, 1e-4), 20 * deviation / _SIZE_MAX)
 
 
 def _variance(loss: Loss) -> float:
@@ -170,21 +173,21 @@ def _variance(loss: Loss) -> float:
 
 def _window(parts: Sequence[tuple[Loss, int]]) -> tuple[float, float]:
     """Return bounds outside which less than ``TAIL`` lies on each side, by Chernoff's bound."""
-    spread = math.sqrt(sum(count * _variance(loss) for loss, count in parts))
+    deviation = math.sqrt(sum(count * _variance(loss) for loss, count in parts))
     bounds = []
     for sign in (1.0, -1.0):
         best = math.inf
-        for order in _ORDERS / max(spread, 1e-9) * 0.2:
-            growth = sum(count * _log_moment(loss, sign * order) for loss, count in parts)
-            best = min(best, (growth - math.log(TAIL)) / order)
+        for order in _ORDERS / max(deviation, 1e-9) * 0.2:
+            log_moment = sum(count * _log_moment(loss, sign * order) for loss, count in parts)
+            best = min(best, (log_moment - math.log(TAIL)) / order)
         bounds.append(sign * best)
     return bounds[1], bounds[0]
 
 
 def _log_moment(loss: Loss, order: float) -> float:
     powers = order * loss.losses()
-    top = float(powers.max())
-    return top + math.log(float(np.dot(np.exp(powers - top), loss.masses)) + 1e-300)
+    largest = float(powers.max())
+    return largest + math.log(float(np.dot(np.exp(powers - largest), loss.masses)) + 1e-300)
 
 
 class Charge(msgspec.Struct, frozen=True, tag=True):
@@ -212,8 +215,8 @@ class Charge(msgspec.Struct, frozen=True, tag=True):
 
     def __post_init__(self) -> None:
         """Reject invalid parameters."""
-        claims = self.kind in ("gaussian", "skellam") and self.sigma > 0 and self.sensitivity > 0
-        invariant(claims and self.count > 0, "a charge is positive and of a known kind")
+        is_valid = self.kind in ("gaussian", "skellam") and self.sigma > 0 and self.sensitivity > 0
+        invariant(is_valid and self.count > 0, "a charge is positive and of a known kind")
         invariant(0.0 <= self.slack < 1.0, "slack is a probability")
 
     def loss(self) -> Loss:
@@ -230,18 +233,18 @@ def _loss(kind: str, sigma: float, sensitivity: int) -> Loss:
 
 def compose_charges(charges: Iterable[Charge]) -> Loss:
     """Compose the losses of all charges, treating their slack as infinite loss."""
-    listed = list(charges)
+    all_charges = list(charges)
     counts: dict[tuple[str, float, int], int] = {}
-    for charge in listed:
+    for charge in all_charges:
         key = (charge.kind, charge.sigma, charge.sensitivity)
         counts[key] = counts.get(key, 0) + charge.count
     total = compose([(_loss(*key), count) for key, count in counts.items()])
-    slack = sum(charge.slack for charge in listed)
+    slack = sum(charge.slack for charge in all_charges)
     return Loss(total.start, total.step, total.masses, min(total.unlimited + slack, 1.0))
 
 
 def zcdp_delta(rho: float, epsilon: float) -> float:
-    """Return the delta of a release whose concentrated loss is ``rho``.
+    """Return the delta of a release that satisfies ``rho``-zCDP.
 
     Corollary 13 of [Canonne, Kamath and Steinke 2020], the best order found by search.
     """
@@ -252,14 +255,17 @@ def zcdp_delta(rho: float, epsilon: float) -> float:
         excess = np.exp(grid)  # order minus one
         order = 1 + excess
         logs = excess * (order * rho - epsilon) - np.log(excess) + order * np.log1p(-1 / order)
-        at = int(np.argmin(logs))
-        best = min(best, float(logs[at]))
-        low, high = float(grid[max(at - 1, 0)]), float(grid[min(at + 1, grid.size - 1)])
+        best_index = int(np.argmin(logs))
+        best = min(best, float(logs[best_index]))
+        low, high = (
+            float(grid[max(best_index - 1, 0)]),
+            float(grid[min(best_index + 1, grid.size - 1)]),
+        )
     return math.exp(best)
 
 
 def zcdp_rho(epsilon: float, delta: float) -> float:
-    """Return the largest concentrated loss within ``epsilon`` and ``delta``."""
+    """Return the largest rho for which rho-zCDP implies (``epsilon``, ``delta``)-DP."""
     return (
         _smallest_sufficient(lambda noise: zcdp_delta(1 / (2 * noise**2), epsilon) <= delta, 1.0)
         ** -2
@@ -295,7 +301,7 @@ def _smallest_sufficient(is_enough: Callable[[float], bool], guess: float) -> fl
 def sigma_for(
     kind: str, epsilon: float, delta: float, sensitivity: int, count: int = 1, slack: float = 0.0
 ) -> float:
-    """Return the least noise with which ``count`` numbers keep ``epsilon`` and ``delta``.
+    """Return the least noise with which ``count`` values satisfy (``epsilon``, ``delta``)-DP.
 
     Parameters
     ----------
@@ -305,7 +311,7 @@ def sigma_for(
         The guarantee for all released values together.
     delta : 1e-11..0.1
         The guarantee for all released values together.
-    sensitivity : > 0, steps
+    sensitivity : > 0, fixed-point units
         Largest change of each number by one device.
     count
         The number of values that one device changes.
@@ -314,7 +320,7 @@ def sigma_for(
 
     Returns
     -------
-    > 0, steps
+    > 0, fixed-point units
     """
     check_guarantee(epsilon, delta)
 
@@ -322,8 +328,8 @@ def sigma_for(
         if ratio * sensitivity < 0.3:
             return False
         charge = Charge(kind, ratio * sensitivity, sensitivity, count, slack)
-        part = compose([(charge.loss(), count)])
-        return part.delta(epsilon) + count * slack <= delta
+        composed = compose([(charge.loss(), count)])
+        return composed.delta(epsilon) + count * slack <= delta
 
     guess = _smallest_sufficient(
         lambda noise: normal_delta(noise, epsilon) <= delta, 1.0

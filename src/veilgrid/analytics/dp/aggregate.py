@@ -1,4 +1,10 @@
-"""The query for a differentially private aggregate: calibration and decoding [figures 7.1]."""
+"""The query for a differentially private aggregate: calibration and decoding [figures 7.1].
+
+A *source* is a meter or device that submits a reading, and a *round* is one execution of a query on
+one reading per source. A *layout* defines the named parts of a client's input vector and the
+constraints that the parties check on shares. The *clients* of a result are the sources that were
+accepted, and its ``silent`` parties are those that added no valid noise.
+"""
 
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
@@ -138,12 +144,14 @@ def _choose_scale(sources: Sequence[Source]) -> float:
 
 def _weigh_sources(sources: Sequence[Source], function: str, trust: TrustSettings) -> list[int]:
     """Return the integer weight of each source; all ones if the weights would be equal."""
-    has_record = any(source.reliability is not None for source in sources)
+    has_reliabilities = any(source.reliability is not None for source in sources)
     is_weighted = function in ("weighted-mean", "trimmed-mean")
-    is_weighted |= has_record and function not in ("sum", "mean", "variance")
+    is_weighted |= has_reliabilities and function not in ("sum", "mean", "variance")
     if is_weighted:
-        known = [1.0 if source.reliability is None else source.reliability for source in sources]
-        weights = weights_for([source.tier for source in sources], known, trust)
+        reliabilities = [
+            1.0 if source.reliability is None else source.reliability for source in sources
+        ]
+        weights = weights_for([source.tier for source in sources], reliabilities, trust)
         if (weights != weights[0]).any():
             return [int(weight) for weight in weights]
     return [1] * len(sources)
@@ -200,12 +208,12 @@ def _interval(
 ) -> tuple[float, float] | None:
     """Return a confidence interval for the noise-free value; None for trimmed mean and CVaR."""
     if not calibrated.edges:
-        half = z_score * _noise_sd(calibrated, scale, clients)
-        return value - half, value + half
+        half_width = z_score * _noise_sd(calibrated, scale, clients)
+        return value - half_width, value + half_width
     if calibrated.function not in ("median", "quantile"):
         return None
     level = 0.5 if calibrated.function == "median" else calibrated.level
-    half = z_score * predict_error(calibrated)
+    half_width = z_score * predict_error(calibrated)
     low, high = (
         decode_answer(
             replace(calibrated, function="quantile", level=min(max(end, 0.0), 1.0)),
@@ -213,7 +221,7 @@ def _interval(
             clients,
         )
         / scale
-        for end in (level - half, level + half)
+        for end in (level - half_width, level + half_width)
     )
     return low, high
 

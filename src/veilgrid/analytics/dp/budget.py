@@ -1,8 +1,8 @@
-"""The privacy budget file: reserve the cost, compute, store the answer [figures 7.5].
+"""The privacy budget file: reserve the cost, compute, store the result [figures 7.5].
 
-The file is a journal (``runtime/journal.py``). A release's cost is durable before anything is
-computed, and its answer is durable before it is returned. A crash at any point therefore never
-leaves a release uncharged, and a repeated query gets the same answer.
+The file is an append-only journal (``runtime/journal.py``). A release's cost is durable before
+anything is computed, and its answer is durable before it is returned. A crash at any point
+therefore never leaves a release uncharged, and a repeated query gets the same answer.
 """
 
 import fcntl
@@ -73,11 +73,11 @@ class BudgetFile:
             The budget does not allow the release; nothing was computed.
         """
         key = self.keyed(question)
-        known = self.budget.answer(key)
-        if known is not None:
-            return known, True
-        is_begun = again is not None and self.budget.attempts(key) > 0
-        reserved = self.budget.reserve(day, key, again or () if is_begun else charges)
+        stored = self.budget.answer(key)
+        if stored is not None:
+            return stored, True
+        is_retry = again is not None and self.budget.attempts(key) > 0
+        reserved = self.budget.reserve(day, key, again or () if is_retry else charges)
         self._write(reserved)
         answer = compute()
         self._write(Released(reserved.number, answer))
@@ -132,22 +132,22 @@ def _budget(journal: Journal, path: Path, epsilon: float | None, delta: float) -
 
     records = journal.records
     if not records:
-        terms = BudgetTerms(
+        allowance = BudgetTerms(
             EPSILON_DAY if epsilon is None else epsilon, delta, secrets.token_bytes(32)
         )
-        budget = Budget(terms)
-        journal.append(terms)
+        budget = Budget(allowance)
+        journal.append(allowance)
         journal.sync()
         return budget
-    terms, *rest = records
-    if not isinstance(terms, BudgetTerms):
+    allowance, *later_records = records
+    if not isinstance(allowance, BudgetTerms):
         raise SetupError(f"{path} is a journal, but not of a privacy budget")
-    if epsilon is not None and epsilon != terms.epsilon:
-        problem = f"{path.name} allows epsilon {terms.epsilon:g} a day, found {epsilon:g}"
+    if epsilon is not None and epsilon != allowance.epsilon:
+        problem = f"{path.name} allows epsilon {allowance.epsilon:g} a day, found {epsilon:g}"
         advice = "leave the option out, or name a new file"
         raise InputError([Finding("--daily-epsilon", problem, advice)])
-    budget = Budget(terms)
-    for record in rest:
+    budget = Budget(allowance)
+    for record in later_records:
         budget.apply(record)
     return budget
 
@@ -160,13 +160,13 @@ def _locked(path: Path, wait_s: float) -> Iterator[None]:
     except OSError as error:
         raise SetupError(f"budget {path} cannot be opened ({error.strerror})") from None
     try:
-        until = time.monotonic() + wait_s
+        deadline = time.monotonic() + wait_s
         while True:
             try:
                 fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
                 break
             except OSError:
-                if time.monotonic() > until:
+                if time.monotonic() > deadline:
                     raise SetupError(f"budget {path} is in use by another process") from None
                 time.sleep(_POLL_S)
         yield

@@ -3,6 +3,10 @@
 The prefix sums of a feed are ``A x``, where ``A = R R`` for a lower triangular Toeplitz matrix R
 [Fichtenberger, Henzinger and Upadhyay 2023]. The committee opens ``R x + z`` as integers. Applying
 the remaining factor is post-processing of published values and costs no privacy.
+
+A *feed* (option ``--feed``) is a noisy running total that is published after every interval. Its
+mechanism is stored as ``way``. Noise is added in *coarse units*: the fixed-point value is
+multiplied by ``factor``, divided by ``2**shift`` and rounded down.
 """
 
 import math
@@ -26,7 +30,7 @@ FACTOR_BITS: Final = 12
 WAYS: Final = ("factor", "interval", "prefix")
 _INTERVALS_MAX: Final = 10_000
 _SIGMA_AIM: Final = 3500.0
-_STEPS_INTERVAL: Final = 32  # of a device's change; rounding adds one step, 3 % of the noise
+_STEPS_INTERVAL: Final = 32  # coarse units; rounding adds one, which is 3 % more noise
 
 
 def square_root(count: int) -> Floats:
@@ -45,10 +49,10 @@ def column_norm(column: Floats, block: int) -> float:
     block : 1..intervals
         Consecutive intervals in which the device may change its readings by one unit each.
     """
-    invariant(bool((column >= 0).all()), "then the largest change is all in one direction")
+    invariant(bool((column >= 0).all()), "the matrix has no negative entry")
     sums = np.cumsum(column)
-    moved = np.concatenate([sums[:block], sums[block:] - sums[:-block]])
-    return float(np.linalg.norm(moved))
+    changes = np.concatenate([sums[:block], sums[block:] - sums[:-block]])
+    return float(np.linalg.norm(changes))
 
 
 @dataclass(frozen=True, slots=True)
@@ -100,7 +104,7 @@ def plan_feed(
         The guarantee for the whole feed.
     intervals : 1..10000
         The number of published totals.
-    sensitivity : > 0, steps
+    sensitivity : > 0, fixed-point units
         Largest change of one interval's total by one device.
     block
         Consecutive intervals that one device is protected for: 96 for a day, 1 for an interval.
@@ -117,35 +121,39 @@ def plan_feed(
         raise InputError([Finding("intervals", problem, "start a new feed each month")])
     if way is not None and way not in WAYS:
         raise InputError([Finding("way", f"found {way}, expected {', '.join(WAYS)}")])
-    invariant(block > 0 and sensitivity > 0, "somebody can change the feed")
-    within = min(block, intervals)
+    invariant(block > 0 and sensitivity > 0, "the block and the sensitivity are positive")
+    protected_count = min(block, intervals)
     slack = intervals * gaussian_slack(SIGMA_MAX) * (1 + math.exp(guarantee.epsilon))
     rho = zcdp_rho(guarantee.epsilon, guarantee.delta - slack)
     noise = sensitivity / math.sqrt(2 * rho)
-    applied = {candidate: column_norm(_column(candidate, intervals), within) for candidate in WAYS}
+    norms = {
+        candidate: column_norm(_column(candidate, intervals), protected_count) for candidate in WAYS
+    }
     errors = {
         candidate: noise * norm * _spread(_remainder(candidate, intervals))
-        for candidate, norm in applied.items()
+        for candidate, norm in norms.items()
     }
     chosen = min(errors, key=errors.__getitem__) if way is None else way
     column = np.rint(_column(chosen, intervals) * 2**FACTOR_BITS).astype(np.int64)
-    # Rounding on shares adds less than one coarse step to the change of each number that changes.
-    fine = column_norm(column.astype(np.float64), within) * sensitivity
-    aim = _SIGMA_AIM
+    # Rounding on shares adds less than one coarse unit to the sensitivity of each affected value.
+    fine_sensitivity = column_norm(column.astype(np.float64), protected_count) * sensitivity
+    sigma_target = _SIGMA_AIM
     if chosen == "interval":
-        aim = min(aim, _STEPS_INTERVAL * noise / sensitivity * math.sqrt(within))
-    scale = noise / sensitivity * fine / aim
-    rounded = math.sqrt(within if chosen == "interval" else intervals)
+        sigma_target = min(
+            sigma_target, _STEPS_INTERVAL * noise / sensitivity * math.sqrt(protected_count)
+        )
+    scale = noise / sensitivity * fine_sensitivity / sigma_target
+    rounding_norm = math.sqrt(protected_count if chosen == "interval" else intervals)
     factor, shift = 1, 0
     if scale > 1:
         shift = math.ceil(math.log2(scale)) + 8
         factor = math.floor(2**shift / scale)
-    reach = factor * fine / 2**shift + (rounded if shift else 0.0)
-    sigma = noise / sensitivity * reach
-    spread = _spread(_remainder(chosen, intervals))
-    error = sigma * 2.0**shift / factor / 2**FACTOR_BITS * spread
-    listed = tuple(column.tolist())
-    return FeedPlan(chosen, intervals, listed, factor, shift, sigma, error, errors)
+    coarse_sensitivity = factor * fine_sensitivity / 2**shift + (rounding_norm if shift else 0.0)
+    sigma = noise / sensitivity * coarse_sensitivity
+    decoder_norm = _spread(_remainder(chosen, intervals))
+    error = sigma * 2.0**shift / factor / 2**FACTOR_BITS * decoder_norm
+    coefficients = tuple(column.tolist())
+    return FeedPlan(chosen, intervals, coefficients, factor, shift, sigma, error, errors)
 
 
 def _column(way: str, count: int) -> Floats:
@@ -176,19 +184,19 @@ def publish(mpc: Mpc, plan: FeedPlan, totals: Shares) -> Steps[list[int]]:
         The MPC engine, or its cleartext counterpart.
     plan
         The feed's mechanism.
-    totals : (interval,), steps
+    totals : (interval,), fixed-point units
         Shares of all totals so far, the newest last; kept shared between intervals.
     """
     count = len(totals)
     invariant(0 < count <= plan.intervals, "the feed has not ended")
     weights = np.array(plan.column[:count][::-1], np.int64)
-    figure = yield from coarsen(mpc, totals.weighted_sum(weights), plan.factor, plan.shift)
+    coarse_value = yield from coarsen(mpc, totals.weighted_sum(weights), plan.factor, plan.shift)
     noise = yield from discrete_gaussian(mpc, 1, plan.sigma)
-    return (yield from mpc.open(figure + noise))
+    return (yield from mpc.open(coarse_value + noise))
 
 
 def running_totals(plan: FeedPlan, opened: npt.NDArray[np.int64]) -> Floats:
-    """Return the totals up to each interval, in steps, from the numbers published so far.
+    """Return the totals up to each interval, in fixed-point units, from the opened values.
 
     Parameters
     ----------
@@ -197,24 +205,27 @@ def running_totals(plan: FeedPlan, opened: npt.NDArray[np.int64]) -> Floats:
     opened : (interval,), coarse units
         The values that :func:`publish` opened, oldest first.
     """
-    half = 0.5 if plan.shift else 0.0
+    rounding_offset = 0.5 if plan.shift else 0.0
     numbers = (
-        (np.asarray(opened, np.float64) + half) * 2.0**plan.shift / plan.factor / 2**FACTOR_BITS
+        (np.asarray(opened, np.float64) + rounding_offset)
+        * 2.0**plan.shift
+        / plan.factor
+        / 2**FACTOR_BITS
     )
-    # A = (A / R) R, where R is what was applied in whole numbers: divide, then sum.
+    # A = (A / R) R, where R is the rounded matrix that was applied: invert it, then sum.
     column = np.array(plan.column[: numbers.size], np.float64) / 2**FACTOR_BITS
-    quotient = np.zeros(numbers.size)
+    totals = np.zeros(numbers.size)
     inverse = _inverse_column(column)
-    rest = np.cumsum(inverse)
+    decoder = np.cumsum(inverse)
     for k in range(numbers.size):
-        quotient[k] = float(np.dot(rest[: k + 1][::-1], numbers[: k + 1]))
-    return quotient
+        totals[k] = float(np.dot(decoder[: k + 1][::-1], numbers[: k + 1]))
+    return totals
 
 
 def _inverse_column(column: Floats) -> Floats:
     """Return the first column of the inverse of a lower triangular Toeplitz matrix."""
-    out = np.zeros(column.size)
-    out[0] = 1 / column[0]
+    inverse = np.zeros(column.size)
+    inverse[0] = 1 / column[0]
     for k in range(1, column.size):
-        out[k] = -float(np.dot(column[1 : k + 1], out[:k][::-1])) / column[0]
-    return out
+        inverse[k] = -float(np.dot(column[1 : k + 1], inverse[:k][::-1])) / column[0]
+    return inverse

@@ -2,6 +2,12 @@
 
 A feed is charged once for each day on which it runs. A round that is restarted after a crash is
 charged separately, because its first result may have been seen.
+
+A *feed* (option ``--feed``) is a noisy running total that is published after every interval. Its
+mechanism is stored as ``way``. Noise is added in *coarse units*: the fixed-point value is
+multiplied by ``factor``, divided by ``2**shift`` and rounded down. A *round* is the MPC computation
+of one interval. A *layout* defines the named parts of a client's input vector and the constraints
+that the parties check on shares.
 """
 
 import math
@@ -53,20 +59,28 @@ class Feed:
 
     def charge(self) -> Charge:
         """Return the feed's cost per day, based on its L2 sensitivity."""
-        plan, within = self.plan, min(self.per_day, self.plan.intervals)
+        plan, protected_count = self.plan, min(self.per_day, self.plan.intervals)
         column = np.array(plan.column, np.float64)
-        reach = plan.factor * column_norm(column, within) * self.sensitivity / 2.0**plan.shift
+        sensitivity = (
+            plan.factor * column_norm(column, protected_count) * self.sensitivity / 2.0**plan.shift
+        )
         if plan.shift:  # Rounding adds less than one to each number that changes.
-            reach += math.sqrt(within if plan.way == "interval" else plan.intervals)
-        return Charge("gaussian", plan.sigma, math.ceil(reach), 1, self._slack * plan.intervals)
+            sensitivity += math.sqrt(protected_count if plan.way == "interval" else plan.intervals)
+        return Charge(
+            "gaussian", plan.sigma, math.ceil(sensitivity), 1, self._slack * plan.intervals
+        )
 
     def charge_again(self, interval: int) -> Charge:
         """Return the cost of publishing an interval (counted from 0) a second time."""
         plan = self.plan
         column = np.array(plan.column[: interval + 1], np.int64)
-        most = int(np.convolve(column, np.ones(self.per_day, np.int64))[: interval + 1].max())
-        change = (plan.factor * most * self.sensitivity) >> plan.shift
-        return Charge("gaussian", plan.sigma, change + (1 if plan.shift else 0), 1, self._slack)
+        coefficient_sum_max = int(
+            np.convolve(column, np.ones(self.per_day, np.int64))[: interval + 1].max()
+        )
+        sensitivity = (plan.factor * coefficient_sum_max * self.sensitivity) >> plan.shift
+        return Charge(
+            "gaussian", plan.sigma, sensitivity + (1 if plan.shift else 0), 1, self._slack
+        )
 
     @property
     def _slack(self) -> float:
@@ -75,9 +89,11 @@ class Feed:
     def deviation(self, interval: int) -> float:
         """Return the standard deviation of the total up to an interval, in units of readings."""
         column = np.array(self.plan.column, np.float64) / 2**FACTOR_BITS
-        rest = {"interval": np.ones(len(column)), "prefix": np.eye(1, len(column))[0]}
-        spread = math.sqrt(float((rest.get(self.plan.way, column)[: interval + 1] ** 2).sum()))
-        return self.plan.sigma * self.quantum * spread / self.scale
+        decoders = {"interval": np.ones(len(column)), "prefix": np.eye(1, len(column))[0]}
+        row_norm = math.sqrt(
+            float((decoders.get(self.plan.way, column)[: interval + 1] ** 2).sum())
+        )
+        return self.plan.sigma * self.quantum * row_norm / self.scale
 
     def needs(self, interval: int) -> range:
         """Return the intervals whose readings enter this interval's published value."""
@@ -129,10 +145,10 @@ class FeedRound:
 
 def release_interval(mpc: Mpc, parameters: FeedRound, batch: BulkBatch) -> Steps[list[int]]:
     """Open the number of the newest interval with its noise, in coarse units."""
-    places, value = np.array(parameters.places, np.int64), batch.number("value")
+    client_intervals, value = np.array(parameters.places, np.int64), batch.number("value")
     totals: list[Shares] = []
     for interval in range(parameters.interval + 1):
-        is_in_interval = (places == interval).astype(np.int64)
+        is_in_interval = (client_intervals == interval).astype(np.int64)
         totals.append(
             value.weighted_sum(is_in_interval) if is_in_interval.any() else mpc.constant([0])
         )
@@ -147,4 +163,4 @@ def is_covered(parameters: FeedRound) -> bool:
 
 def interval_values(totals: Sequence[float]) -> list[float]:
     """Return the difference between each published total and the previous one."""
-    return [float(step) for step in np.diff(np.array([0.0, *totals]))]
+    return [float(difference) for difference in np.diff(np.array([0.0, *totals]))]

@@ -2,6 +2,10 @@
 
 A :class:`ReleasePlan` fixes the size of the noise and who adds it before anything is computed.
 :class:`Budget` implements the accounting rules of the budget file (``analytics/dp/budget.py``).
+
+Noise is added in *coarse units*: the fixed-point value is multiplied by ``factor``, divided by
+``2**shift`` and rounded down. The *mode* says who adds it: the MPC ``committee`` jointly, each of
+its ``parties``, all ``devices`` in small shares, or each device in full (``local``).
 """
 
 import math
@@ -113,7 +117,7 @@ class Participants:
 class ReleasePlan:
     """The calibrated noise mechanism of a release.
 
-    Noise is added in *coarse units*, to which the fixed-point statistic is rounded first.
+    The fixed-point statistic is first rounded to coarse units, in which the noise is added.
 
     Attributes
     ----------
@@ -177,11 +181,11 @@ def plan_noise(
         The privacy guarantee to meet.
     participants
         The numbers of devices and parties.
-    sensitivity : > 0, steps
-        Largest change of each number by one device, from its proved bounds.
+    sensitivity : > 0, fixed-point units
+        Largest change of each number by one device, from its validated bounds.
     numbers
         How many numbers of one release a device changes: 1 for a sum, 2 for a histogram.
-    bound : steps
+    bound : fixed-point units
         A bound on the magnitude of a valid statistic.
     squares
         Sum of the squares of all weights; by default every device has weight 1. Used by ``local``,
@@ -194,32 +198,34 @@ def plan_noise(
     """
     if mode not in MODES:
         raise InputError([Finding("--noise", f"found {mode}, expected {', '.join(MODES)}")])
-    invariant(sensitivity > 0 and numbers > 0, "somebody can change the figure")
+    invariant(sensitivity > 0 and numbers > 0, "the sensitivity and the count are positive")
     if numbers > 1 and mode in ("devices", "local"):
         advice = "use --noise committee or parties"
         problem = f"a histogram needs noise in every bin, too much from {mode}"
         raise InputError([Finding("--noise", problem, advice)])
     kind = "gaussian" if mode in ("committee", "local") else "skellam"
     count = numbers * guarantee.releases
-    rough = sigma_for(kind, guarantee.epsilon, guarantee.delta / 2, 1, count)
-    if rough > SIGMA_MAX:
+    noise_multiplier = sigma_for(kind, guarantee.epsilon, guarantee.delta / 2, 1, count)
+    if noise_multiplier > SIGMA_MAX:
         problem = f"epsilon {guarantee.epsilon:g} for {guarantee.releases} releases asks for noise"
-        problem += f" of {rough:.0f} times the largest change by one device"
+        problem += f" of {noise_multiplier:.0f} times the largest change by one device"
         raise InputError([Finding("--epsilon", problem, "raise epsilon or release less often")])
-    coarse = max(int((_SIGMA_AIM if numbers == 1 else _SIGMA_AIM_BINS) / rough), 1)
-    factor, shift = _coarse(sensitivity, coarse, bound)
-    reach = -(-factor * sensitivity // 2**shift)
+    target_sensitivity = max(
+        int((_SIGMA_AIM if numbers == 1 else _SIGMA_AIM_BINS) / noise_multiplier), 1
+    )
+    factor, shift = _coarse(sensitivity, target_sensitivity, bound)
+    coarse_sensitivity = -(-factor * sensitivity // 2**shift)
     slack = _slack(kind, mode, guarantee.epsilon, participants)
     if 2 * count * slack > guarantee.delta:
         problem = f"found {guarantee.delta:g}, below the sampling error of {count} noise values"
         advice = f"use {4 * count * slack:.1g} or more, or a smaller epsilon"
         raise InputError([Finding("--delta", problem, advice)])
-    sigma = sigma_for(kind, guarantee.epsilon, guarantee.delta, reach, count, slack)
-    charge = Charge(kind, sigma, reach, numbers, slack * numbers)
-    variance, share_bound, total = _shares(
+    sigma = sigma_for(kind, guarantee.epsilon, guarantee.delta, coarse_sensitivity, count, slack)
+    charge = Charge(kind, sigma, coarse_sensitivity, numbers, slack * numbers)
+    variance, share_bound, total_variance = _shares(
         mode, sigma, participants, squares or participants.devices
     )
-    quantum = 2.0**shift / factor
+    coarse_unit = 2.0**shift / factor
     return ReleasePlan(
         mode,
         guarantee,
@@ -228,33 +234,33 @@ def plan_noise(
         shift,
         variance.as_integer_ratio(),
         share_bound,
-        math.sqrt(total) * quantum,
+        math.sqrt(total_variance) * coarse_unit,
     )
 
 
 def _coarse(sensitivity: int, coarse: int, bound: int) -> tuple[int, int]:
-    """Return factor and shift that turn ``sensitivity`` into at most about ``coarse`` steps."""
+    """Return the factor and shift that reduce the sensitivity to about ``coarse`` coarse units."""
     if sensitivity <= coarse:
         return 1, 0
-    room = COMPARABLE_BITS - 1 - max(bound, sensitivity).bit_length()
-    if room < 0:
+    spare_bits = COMPARABLE_BITS - 1 - max(bound, sensitivity).bit_length()
+    if spare_bits < 0:
         problem = f"values of {max(bound, sensitivity).bit_length()} bits cannot be rounded"
         raise InputError([Finding("--epsilon", problem, "use larger units")])
-    fine = min(room, 12)
-    shift = max(math.ceil(math.log2(sensitivity * 2**fine / coarse)) - 1, 1)
+    precision_bits = min(spare_bits, 12)
+    shift = max(math.ceil(math.log2(sensitivity * 2**precision_bits / coarse)) - 1, 1)
     factor = coarse * 2**shift // sensitivity
     return (factor, shift) if factor >= 1 else (1, math.ceil(math.log2(sensitivity / coarse)))
 
 
 def _slack(kind: str, mode: str, epsilon: float, participants: Participants) -> float:
     """Return the addition to delta for the sampler's distance from the exact distribution."""
-    sources = {
+    sampler_count = {
         "committee": 1,
         "local": 1,
         "parties": participants.parties,
         "devices": participants.devices,
     }[mode]
-    distance = gaussian_slack(SIGMA_MAX) if mode == "committee" else 4 * _TAIL * sources
+    distance = gaussian_slack(SIGMA_MAX) if mode == "committee" else 4 * _TAIL * sampler_count
     invariant(kind in ("gaussian", "skellam"), "a known kind of noise")
     return (1 + math.exp(epsilon)) * distance
 
@@ -263,20 +269,24 @@ def _shares(
     mode: str, sigma: float, participants: Participants, squares: int
 ) -> tuple[Fraction, int, float]:
     """Return variance and bound of one share of noise, and the variance of all together."""
-    needed = Fraction(math.ceil(sigma**2 * 1024), 1024)
+    required_variance = Fraction(math.ceil(sigma**2 * 1024), 1024)
     if mode == "committee":
         return Fraction(0), 0, sigma**2
     if mode == "local":
-        return needed, tail_bound(float(needed)), float(needed) * squares
+        return (
+            required_variance,
+            tail_bound(float(required_variance)),
+            float(required_variance) * squares,
+        )
     if mode == "parties":
-        honest, sources = participants.parties - participants.degree, participants.parties
+        honest, contributors = participants.parties - participants.degree, participants.parties
     else:
-        honest, sources = (
+        honest, contributors = (
             max(math.floor(participants.honest_share * participants.devices), 1),
             participants.devices,
         )
-    share = needed / honest
-    return share, tail_bound(float(share)), float(share * sources)
+    share = required_variance / honest
+    return share, tail_bound(float(share)), float(share * contributors)
 
 
 def tail_bound(variance: float) -> int:
@@ -284,8 +294,8 @@ def tail_bound(variance: float) -> int:
 
     Bernstein's inequality; it holds for Skellam and for the discrete Gaussian.
     """
-    weight = math.log(2 / _TAIL)
-    return math.ceil(weight / 3 + math.sqrt(weight**2 / 9 + 2 * weight * variance))
+    log_term = math.log(2 / _TAIL)
+    return math.ceil(log_term / 3 + math.sqrt(log_term**2 / 9 + 2 * log_term * variance))
 
 
 def predicted_error(noise_sd: float, ranges: Sequence[float]) -> float:
@@ -296,7 +306,7 @@ def predicted_error(noise_sd: float, ranges: Sequence[float]) -> float:
     noise_sd : unit of the sum
         The standard deviation of the noise on the sum.
     ranges : (device,), unit of the sum
-        Weighted distance of each device's bounds.
+        The weighted range between each device's bounds.
     """
     return noise_sd / (sum(ranges) / 2)
 
@@ -354,7 +364,7 @@ Record = BudgetTerms | Reserved | Released
 
 
 class Budget:
-    """The reservations and answers of a budget file with the daily allowance ``terms``."""
+    """The reservations and answers of a budget file with its daily allowance."""
 
     def __init__(self, terms: BudgetTerms) -> None:
         check_guarantee(terms.epsilon, terms.delta)
@@ -403,7 +413,7 @@ class Budget:
         return [(count, losses[count].epsilon(self.terms.delta)) for count in reversed(counts)]
 
     def count(self, day: str) -> int:
-        """Return how many releases of a day count."""
+        """Return the number of releases that are charged to a day."""
         return sum(reservation.day == day for reservation in self._reserved)
 
     def reserve(self, day: str, key: bytes, charges: Sequence[Charge]) -> Reserved:
@@ -425,10 +435,10 @@ class Budget:
         ]
         delta = compose_charges([*earlier, *charges]).delta(self.terms.epsilon)
         if delta > self.terms.delta:
-            now = compose_charges(earlier).epsilon(self.terms.delta) if earlier else 0.0
+            spent = compose_charges(earlier).epsilon(self.terms.delta) if earlier else 0.0
             problem = (
                 f"the budget of {day} does not allow this release: {self.count(day)} releases "
-                f"have spent epsilon {now:.3g} of {self.terms.epsilon:g} at delta "
+                f"have spent epsilon {spent:.3g} of {self.terms.epsilon:g} at delta "
                 f"{self.terms.delta:g}"
             )
             advice = "use a smaller epsilon or wait for the next day's readings"

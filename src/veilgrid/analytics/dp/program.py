@@ -2,6 +2,10 @@
 
 If the parties add the noise, each acts as one extra client per opened value. The reading of such a
 client has no weight, and the devices' noise is then fixed at zero.
+
+A *layout* defines the named parts of a client's input vector and the constraints that the parties
+check on shares. Noise is added in *coarse units*, to which the fixed-point statistic is rounded
+first.
 """
 
 from collections.abc import Mapping
@@ -30,7 +34,7 @@ from veilgrid.secret import Randomness
 def clients_of(question: CalibratedQuery) -> list[str]:
     """Return the names of all clients: the devices, and the parties that add noise."""
     names = [*(entry.name for entry in question.sources), *_parties(question)]
-    invariant(len(set(names)) == len(names), "no device is called like a party's noise")
+    invariant(len(set(names)) == len(names), "no device has the name of a noise client")
     return names
 
 
@@ -38,9 +42,9 @@ def _parties(question: CalibratedQuery) -> dict[str, str]:
     """Map each client that carries a party's noise to that party."""
     if question.plan.mode != "parties":
         return {}
-    ends = [f", bin {k}" for k in range(BINS)] if question.edges else [""]
+    suffixes = [f", bin {k}" for k in range(BINS)] if question.edges else [""]
     numbers = range(1, question.who.parties + 1)
-    return {f"{NOISE}{party}{end}": str(party) for party in numbers for end in ends}
+    return {f"{NOISE}{party}{suffix}": str(party) for party in numbers for suffix in suffixes}
 
 
 def _bounds(question: CalibratedQuery) -> tuple[Integers, Integers]:
@@ -56,8 +60,8 @@ def layout_of(question: CalibratedQuery) -> Layout:
     plan, edges = question.plan, np.array(question.edges, np.int64)
     if plan.mode == "local":
         # One number, noise included: not even all parties together see the reading.
-        both = np.array([local_bounds(plan, entry) for entry in question.sources], np.int64)
-        return number_layout(both[:, 0], both[:, 1])
+        bounds = np.array([local_bounds(plan, entry) for entry in question.sources], np.int64)
+        return number_layout(bounds[:, 0], bounds[:, 1])
     lower, upper = _bounds(question)
     layout = histogram_layout(lower, upper, edges) if edges.size else number_layout(lower, upper)
     if plan.mode == "committee":
@@ -76,20 +80,20 @@ def inputs_of(
     ``values`` holds the fixed-point reading of each device. A missing device sends nothing, and a
     reading outside its bounds gives an input that fails validation.
     """
-    plan, parties, names = question.plan, _parties(question), clients_of(question)
+    plan, noise_clients, names = question.plan, _parties(question), clients_of(question)
     lower, upper = _bounds(question)
-    listed = np.array(
+    readings = np.array(
         [values.get(*entry) for entry in zip(names, lower.tolist(), strict=True)], np.int64
     )
-    samples = sample_noise_shares(plan, len(parties or names), randomness)
+    samples = sample_noise_shares(plan, len(noise_clients or names), randomness)
     noise = np.array([0] * (len(names) - len(samples)) + samples, np.int64)
     if plan.mode == "local":
-        # A device cannot be caught lying here, so an honest one keeps its own bounds.
-        within = np.clip(listed, lower, upper).tolist()
-        listed = np.array([to_coarse_units(plan, value) for value in within], np.int64) + noise
+        # The parties cannot check a noisy reading, so an honest device clips it itself.
+        clipped = np.clip(readings, lower, upper).tolist()
+        readings = np.array([to_coarse_units(plan, value) for value in clipped], np.int64) + noise
     edges = np.array(question.edges, np.int64) if question.edges else None
-    rows = zip(names, encode_values(layout_of(question), listed, edges, noise=noise), strict=True)
-    return {name: row.tolist() for name, row in rows if name in values or name in parties}
+    rows = zip(names, encode_values(layout_of(question), readings, edges, noise=noise), strict=True)
+    return {name: row.tolist() for name, row in rows if name in values or name in noise_clients}
 
 
 @dataclass(frozen=True, slots=True)
@@ -97,6 +101,7 @@ class PrivateRound:
     """A calibrated query and the number of valid readings without which nothing is opened."""
 
     question: CalibratedQuery
+    """The statistic with its devices and its noise."""
     count_min: int
 
     @property
@@ -110,17 +115,21 @@ class PrivateRound:
         The output maps ``numbers`` to the opened integers, ``clients`` to the accepted devices,
         ``flags`` to the reasons for rejections, and ``silent`` to parties without valid noise.
         """
-        noisy = _parties(self.question)
-        silent = sorted({noisy[name] for name in batch.flags if name in noisy})
-        devices = [name for name in batch.clients if name not in noisy]
-        check_presence(self.question, len(devices), len(silent), self.count_min)
+        noise_clients = _parties(self.question)
+        failed_parties = sorted(
+            {noise_clients[name] for name in batch.flags if name in noise_clients}
+        )
+        devices = [name for name in batch.clients if name not in noise_clients]
+        check_presence(self.question, len(devices), len(failed_parties), self.count_min)
         opened = yield from release_statistic(mpc, self.question, batch)
         return {
             "numbers": [str(value) for value in opened],
             "clients": devices,
-            "flags": {name: why for name, why in batch.flags.items() if name not in noisy},
+            "flags": {
+                name: reason for name, reason in batch.flags.items() if name not in noise_clients
+            },
             "replaced": [],
-            "silent": silent,
+            "silent": failed_parties,
         }
 
 

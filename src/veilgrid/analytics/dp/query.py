@@ -2,6 +2,9 @@
 
 Sums and means have noise added to the sum. Medians, quantiles, trimmed means and tail means are
 post-processed from a histogram with noisy counts. Only noisy values are opened.
+
+Noise is added in *coarse units*, to which the fixed-point statistic is rounded first. A *noise
+share* is the part of the noise that one party or device adds.
 """
 
 from collections.abc import Sequence
@@ -111,26 +114,30 @@ def calibrate(
     InputError
         The function allows no useful noise, or the guarantee cannot be met.
     """
-    listed = tuple(sources)
-    invariant(len(listed) > 0, "somebody is asked")
+    devices = tuple(sources)
+    invariant(len(devices) > 0, "there is at least one device")
     if uses_histogram(function):
         # One device moves its weight from one bin to another: two numbers, each by its weight.
-        largest = max(source.weight for source in listed)
-        total = sum(source.weight for source in listed)
+        largest = max(source.weight for source in devices)
+        total = sum(source.weight for source in devices)
         plan = plan_noise(mode, guarantee, participants, largest, numbers=2, bound=total)
-        return CalibratedQuery(function, level, side, listed, participants, plan, _edges(listed))
+        return CalibratedQuery(function, level, side, devices, participants, plan, _edges(devices))
     weighted = function == "weighted-mean"
-    weights = [source.weight if weighted else 1 for source in listed]
-    reach = [w * (source.upper - source.lower) for w, source in zip(weights, listed, strict=True)]
+    weights = [source.weight if weighted else 1 for source in devices]
+    sensitivities = [
+        w * (source.upper - source.lower) for w, source in zip(weights, devices, strict=True)
+    ]
     bound = sum(
         w * max(abs(source.lower), abs(source.upper))
-        for w, source in zip(weights, listed, strict=True)
+        for w, source in zip(weights, devices, strict=True)
     )
     if mode == "local":
-        reach = [source.upper - source.lower for source in listed]
-    squares = sum(w * w for w in weights)
-    plan = plan_noise(mode, guarantee, participants, max(*reach, 1), bound=bound, squares=squares)
-    return CalibratedQuery(function, level, side, listed, participants, plan)
+        sensitivities = [source.upper - source.lower for source in devices]
+    weight_squares = sum(w * w for w in weights)
+    plan = plan_noise(
+        mode, guarantee, participants, max(*sensitivities, 1), bound=bound, squares=weight_squares
+    )
+    return CalibratedQuery(function, level, side, devices, participants, plan)
 
 
 def _edges(sources: Sequence[PrivateSource]) -> tuple[int, ...]:
@@ -174,15 +181,15 @@ def sample_noise_shares(plan: ReleasePlan, count: int, randomness: Randomness) -
     """Sample noise shares, resampling any that exceed the bound."""
     if plan.mode == "committee":
         return [0] * count
-    out: list[int] = []
-    while len(out) < count:
-        missing = count - len(out)
+    noise_shares: list[int] = []
+    while len(noise_shares) < count:
+        missing = count - len(noise_shares)
         if plan.mode == "local":
             samples = gaussian_draws(randomness, plan.share_variance, missing)
         else:
             samples = skellam(randomness, plan.share_variance, missing).tolist()
-        out += [noise for noise in samples if abs(noise) <= plan.share_bound]
-    return out
+        noise_shares += [noise for noise in samples if abs(noise) <= plan.share_bound]
+    return noise_shares
 
 
 # -- the round -----------------------------------------------------------------------------------
@@ -197,12 +204,12 @@ def check_presence(question: CalibratedQuery, devices: int, silent: int, count_m
         raise RunAborted(
             f"{silent} parties added no valid noise, at most {participants.degree} may fail"
         )
-    floor = int(participants.honest_share * participants.devices)
-    if plan.mode == "devices" and devices < floor:
-        raise RunAborted(f"only {devices} devices added noise, at least {floor} are needed")
+    devices_min = int(participants.honest_share * participants.devices)
+    if plan.mode == "devices" and devices < devices_min:
+        raise RunAborted(f"only {devices} devices added noise, at least {devices_min} are needed")
 
 
-# -- the answer ----------------------------------------------------------------------------------
+# -- decoding -- ----------------------------------------------------------------------------------
 
 
 def decode_answer(
@@ -211,15 +218,15 @@ def decode_answer(
     """Decode the opened noisy values into the statistic, in fixed-point units."""
     plan, weights = question.plan, question.weights
     total = sum(weights[name] for name in clients)
-    # Local readings were rounded down one by one: half a coarse step is missing for each.
-    figures = [plan.steps(value, total if plan.mode == "local" else 1) for value in numbers]
+    # Local readings were rounded down one by one: half a coarse unit is missing for each.
+    values = [plan.steps(value, total if plan.mode == "local" else 1) for value in numbers]
     if question.edges:
         return histogram_statistic(
-            question.function, question.level, figures, question.edges, question.side
+            question.function, question.level, values, question.edges, question.side
         )
     if question.function == "sum":
-        return figures[0]
-    return figures[0] / total
+        return values[0]
+    return values[0] / total
 
 
 def histogram_statistic(
@@ -248,26 +255,26 @@ def histogram_statistic(
     total = float(masses.sum())
     if total <= 0:
         return float(edges[0] + edges[-1]) / 2
-    shares = np.concatenate([[0.0], np.cumsum(masses) / total])
+    cdf = np.concatenate([[0.0], np.cumsum(masses) / total])
     edge_values = np.asarray(edges, np.float64)
     match function:
         case "median":
-            return _inverse(shares, edge_values, 0.5)
+            return _inverse(cdf, edge_values, 0.5)
         case "quantile":
-            return _inverse(shares, edge_values, level)
+            return _inverse(cdf, edge_values, level)
         case "trimmed-mean":
-            return _mean_between(shares, edge_values, level, 1 - level)
+            return _mean_between(cdf, edge_values, level, 1 - level)
         case _ if side == "lower":
-            return _mean_between(shares, edge_values, 0.0, 1 - level)
+            return _mean_between(cdf, edge_values, 0.0, 1 - level)
         case _:
-            return _mean_between(shares, edge_values, level, 1.0)
+            return _mean_between(cdf, edge_values, level, 1.0)
 
 
 def _inverse(shares: Floats, edge_values: Floats, level: float) -> float:
     k = int(np.clip(np.searchsorted(shares, level, side="left"), 1, shares.size - 1))
-    part = (level - shares[k - 1]) / max(shares[k] - shares[k - 1], 1e-300)
+    fraction = (level - shares[k - 1]) / max(shares[k] - shares[k - 1], 1e-300)
     return float(
-        edge_values[k - 1] + min(max(part, 0.0), 1.0) * (edge_values[k] - edge_values[k - 1])
+        edge_values[k - 1] + min(max(fraction, 0.0), 1.0) * (edge_values[k] - edge_values[k - 1])
     )
 
 

@@ -1,4 +1,8 @@
-"""Run one differentially private aggregate and charge it to a privacy budget [figures 7.1]."""
+"""Run one differentially private aggregate and charge it to a privacy budget [figures 7.1].
+
+A *source* is a meter or device that submits a reading. In the stored JSON, ``reach`` is the range
+that the sources' bounds allow, and ``course`` is the cumulative epsilon by number of releases.
+"""
 
 import json
 from collections.abc import Callable
@@ -87,12 +91,12 @@ def private_aggregate(
         encoded = compute()
     else:
         day = privacy.day or datetime.now(UTC).date().isoformat()
-        default_delta = delta_default(len(readings.sources))
+        budget_delta = delta_default(len(readings.sources))
         calibrated = query.parameters.question
-        with open_budget(privacy.budget, privacy.daily_epsilon, default_delta) as ledger:
+        with open_budget(privacy.budget, privacy.daily_epsilon, budget_delta) as budget_file:
             key = _fingerprint(readings, question, privacy, calibrated)
-            encoded, is_repeated = ledger.release(day, key, [calibrated.plan.charge], compute)
-            spent = describe_budget(ledger, privacy, day, is_repeated=is_repeated)
+            encoded, is_repeated = budget_file.release(day, key, [calibrated.plan.charge], compute)
+            spent = describe_budget(budget_file, privacy, day, is_repeated=is_repeated)
     report = json.loads(encoded)
     report["privacy"]["budget"] = spent
     interval = report["confidence_interval"]
@@ -110,13 +114,13 @@ def describe_budget(
     ledger: BudgetFile, privacy: PrivacySettings, day: str, *, is_repeated: bool = False
 ) -> dict[str, Any]:
     """Return the JSON fields that say how much of a day's budget has been spent."""
-    terms = ledger.budget.terms
+    allowance = ledger.budget.terms
     return {
         "file": str(privacy.budget),
         "day": day,
-        "allowed_epsilon": terms.epsilon,
-        "allowed_delta": terms.delta,
-        "spent_epsilon": ledger.budget.loss(day).epsilon(terms.delta),
+        "allowed_epsilon": allowance.epsilon,
+        "allowed_delta": allowance.delta,
+        "spent_epsilon": ledger.budget.loss(day).epsilon(allowance.delta),
         "course": ledger.budget.course(day),
         "releases": ledger.budget.count(day),
         "repeated": is_repeated,

@@ -2,6 +2,10 @@
 
 The budget file holds the feed's state. The cost is written durably before the first value is
 computed, each value is written before it is returned, and a repeated query gets the same values.
+
+A *feed* (option ``--feed``) is a noisy running total that is published after every interval. A
+*source* is a meter or device that submits a reading. In the JSON output, ``way`` names the
+mechanism and ``each`` lists the releases.
 """
 
 import json
@@ -75,8 +79,8 @@ class FeedRequest:
 
     def day_of(self, interval: int) -> str:
         """Return the day that an interval, counted from 0, belongs to."""
-        later = interval // self.per_day
-        return (date.fromisoformat(self.day) + timedelta(days=later)).isoformat()
+        day_offset = interval // self.per_day
+        return (date.fromisoformat(self.day) + timedelta(days=day_offset)).isoformat()
 
 
 def publish_feed(
@@ -102,23 +106,25 @@ def publish_feed(
     planned = _calibrate_feed(series, request)
     privacy = request.privacy
     path = privacy.budget or Path()
-    default_delta = delta_default(series.devices)
-    with open_budget(path, privacy.daily_epsilon, default_delta) as ledger:
-        head = f"{request.head} head 0".encode()
-        stored = ledger.budget.answer(ledger.keyed(head))
+    budget_delta = delta_default(series.devices)
+    with open_budget(path, privacy.daily_epsilon, budget_delta) as budget_file:
+        parameters_key = f"{request.head} head 0".encode()
+        stored = budget_file.budget.answer(budget_file.keyed(parameters_key))
         feed = planned if stored is None else msgspec.json.decode(stored, type=Feed)
         notices = _describe_noise(feed, series, config)
         for text in notices:
             notify(text)
-        log = _Log(ledger, request, feed)
-        series.check(log, request)
+        release_log = _Log(budget_file, request, feed)
+        series.check(release_log, request)
         for interval in range(series.last + 1):
-            if log.stored_release(interval) is None:
-                log.publish(interval, series, config, question.count_min)
-        numbers = [log.stored_release(interval) or {} for interval in range(series.last + 1)]
-        budget = describe_budget(ledger, privacy, request.day_of(series.last))
+            if release_log.stored_release(interval) is None:
+                release_log.publish(interval, series, config, question.count_min)
+        releases = [
+            release_log.stored_release(interval) or {} for interval in range(series.last + 1)
+        ]
+        budget = describe_budget(budget_file, privacy, request.day_of(series.last))
     error = _relative_error(feed, series, series.last) / (series.last + 1)
-    return _report(feed, request, question, config, numbers, budget, (error, notices[1:]))
+    return _report(feed, request, question, config, releases, budget, (error, notices[1:]))
 
 
 class _Series:
@@ -137,9 +143,9 @@ class _Series:
 
     def fingerprint(self, interval: int) -> str:
         """Return all that determines an interval's total."""
-        listed, values = self.readings.sources, self.readings.values
+        sources, values = self.readings.sources, self.readings.values
         rows = [
-            (listed[row].name, listed[row].lower, listed[row].upper, values[row])
+            (sources[row].name, sources[row].lower, sources[row].upper, values[row])
             for row in self.rows[interval]
         ]
         return json.dumps(sorted(rows, key=lambda entry: entry[0]))
@@ -151,13 +157,13 @@ class _Series:
             problem = f"found {self.last + 1}, the feed was planned for {request.intervals}"
             findings.append(Finding("column interval", problem, "start a new feed"))
         for interval in range(self.last + 1):
-            known = log.stored_release(interval)
+            stored = log.stored_release(interval)
             if interval in self.rows:
-                if known is not None and known["rows"] != log.digest(self.fingerprint(interval)):
+                if stored is not None and stored["rows"] != log.digest(self.fingerprint(interval)):
                     problem = "its readings are not those that were published"
                     advice = "leave the interval out of the file; what was published stays"
                     findings.append(Finding(f"interval {interval + 1}", problem, advice))
-            elif known is None or interval in log.feed.needs(self.last):
+            elif stored is None or interval in log.feed.needs(self.last):
                 findings.append(Finding(f"interval {interval + 1}", "has no readings"))
         if findings:
             raise InputError(findings)
@@ -185,47 +191,47 @@ class _Log:
         self, interval: int, series: _Series, config: CommitteeConfig, count_min: int
     ) -> None:
         """Charge, compute and store an interval; a restarted one is charged again."""
-        ledger, request, feed = self._ledger, self._request, self.feed
+        budget_file, request, feed = self._ledger, self._request, self.feed
         for day in range(interval // request.per_day + 1):
             self._release(f"{request.head} head {day}", day, feed)
-        question = self._interval_key(interval)
-        begun = ledger.budget.attempts(ledger.keyed(question))
-        again = [feed.charge_again(interval)]
-        if begun and feed.plan.way != "interval":
+        key = self._interval_key(interval)
+        attempts = budget_file.budget.attempts(budget_file.keyed(key))
+        retry_charges = [feed.charge_again(interval)]
+        if attempts and feed.plan.way != "interval":
             for day in range(interval // request.per_day):  # The value depends on earlier days too.
-                name = f"{request.head} interval {interval} again {begun} for {day}"
-                date_of = request.day_of(day * request.per_day)
-                ledger.release(date_of, name.encode(), again, lambda: b"{}")
+                name = f"{request.head} interval {interval} again {attempts} for {day}"
+                charged_day = request.day_of(day * request.per_day)
+                budget_file.release(charged_day, name.encode(), retry_charges, lambda: b"{}")
 
         def compute() -> bytes:
             result = _run_interval(feed, interval, series, config, count_min)
             return json.dumps(result | {"rows": self.digest(series.fingerprint(interval))}).encode()
 
-        ledger.release(request.day_of(interval), question, [], compute, again)
+        budget_file.release(request.day_of(interval), key, [], compute, retry_charges)
 
     def _release(self, name: str, day: int, feed: Feed) -> None:
-        date_of = self._request.day_of(day * self._request.per_day)
+        charged_day = self._request.day_of(day * self._request.per_day)
         self._ledger.release(
-            date_of, name.encode(), [feed.charge()], lambda: msgspec.json.encode(feed)
+            charged_day, name.encode(), [feed.charge()], lambda: msgspec.json.encode(feed)
         )
 
 
 def _calibrate_feed(series: _Series, request: FeedRequest) -> Feed:
     """Calibrate the feed for the current readings."""
-    listed, privacy = series.readings.sources, request.privacy
-    largest = max(max(abs(entry.lower), abs(entry.upper)) for entry in listed)
+    sources, privacy = series.readings.sources, request.privacy
+    largest = max(max(abs(entry.lower), abs(entry.upper)) for entry in sources)
     scale = float(_STEPS_MAX)
     while largest * scale >= 2**_STEPS_BITS:
         scale /= 10
-    reach = max(round(entry.upper * scale) - round(entry.lower * scale) for entry in listed)
+    sensitivity = max(round(entry.upper * scale) - round(entry.lower * scale) for entry in sources)
     delta = delta_default(series.devices) if privacy.delta is None else privacy.delta
     guarantee = Guarantee(privacy.epsilon, delta)
-    plan = plan_feed(guarantee, request.intervals, max(reach, 1), block=request.per_day)
+    plan = plan_feed(guarantee, request.intervals, max(sensitivity, 1), block=request.per_day)
     return Feed(
         plan=plan,
         guarantee=guarantee,
         per_day=request.per_day,
-        sensitivity=max(reach, 1),
+        sensitivity=max(sensitivity, 1),
         scale=scale,
     )
 
@@ -234,13 +240,15 @@ def _describe_noise(feed: Feed, series: _Series, config: CommitteeConfig) -> lis
     """Return the predicted error and the warnings to show before the next release."""
     last = feed.plan.intervals - 1
     scale = feed.scale
-    others = ", ".join(f"{way} {error / scale:.4g}" for way, error in feed.plan.errors.items())
+    mean_errors = ", ".join(
+        f"{mechanism} {error / scale:.4g}" for mechanism, error in feed.plan.errors.items()
+    )
     relative_error = _relative_error(feed, series, 0)
     notices = [
         f"noise: standard deviation {feed.deviation(0):.4g} after one interval, "
         f"{feed.deviation(last):.4g} after {last + 1}; predicted error of an interval "
         f"{relative_error:.2%} for readings in the middle of their bounds; "
-        f"mechanism {feed.plan.way} (mean errors: {others})"
+        f"mechanism {feed.plan.way} (mean errors: {mean_errors})"
     ]
     if series.devices < DEVICES_MIN:
         notices.append(
@@ -266,13 +274,17 @@ def _relative_error(feed: Feed, series: _Series, interval: int) -> float:
 def _run_interval(
     feed: Feed, interval: int, series: _Series, config: CommitteeConfig, count_min: int
 ) -> dict[str, Any]:
-    """Let the committee publish one interval; each source sends one message an interval."""
+    """Let the committee publish one interval; each source sends one message per interval."""
     sources, values = series.readings.sources, series.readings.values
-    rows = [(at, row) for at in feed.needs(interval) for row in series.rows[at]]
+    rows = [
+        (row_interval, row)
+        for row_interval in feed.needs(interval)
+        for row in series.rows[row_interval]
+    ]
     parameters = FeedRound(
         feed=feed,
         interval=interval,
-        places=tuple(at for at, _ in rows),
+        places=tuple(row_interval for row_interval, _ in rows),
         lower=tuple(round(sources[row].lower * feed.scale) for _, row in rows),
         upper=tuple(round(sources[row].upper * feed.scale) for _, row in rows),
         count_min=count_min,
@@ -281,17 +293,21 @@ def _run_interval(
         problem = "has bounds further apart than the noise of the feed was planned for"
         raise InputError([Finding(f"interval {interval + 1}", problem, "start a new feed")])
     readings = np.array([values[row] or 0.0 for _, row in rows], np.float64)
-    steps = np.clip(np.rint(readings * feed.scale), -(2.0**52), 2.0**52).astype(np.int64)
-    names = [f"{at + 1}/{sources[row].name}" for at, row in rows]
+    fixed_point_values = np.clip(np.rint(readings * feed.scale), -(2.0**52), 2.0**52).astype(
+        np.int64
+    )
+    names = [f"{row_interval + 1}/{sources[row].name}" for row_interval, row in rows]
     inputs = {
-        name: None if values[row] is None else line.tolist()
-        for name, (_, row), line in zip(names, rows, parameters.encode(steps), strict=True)
+        name: None if values[row] is None else vector.tolist()
+        for name, (_, row), vector in zip(
+            names, rows, parameters.encode(fixed_point_values), strict=True
+        )
     }
     run = run_round(parameters, config.create(b"feed"), inputs, processes=config.processes)
     prefix, flags = f"{interval + 1}/", run.result["flags"]
     return {
         "opened": int(run.result["numbers"][0]),
-        "accepted": sum(rows[place][0] == interval for place in run.result["counted"]),
+        "accepted": sum(rows[position][0] == interval for position in run.result["counted"]),
         "rejected": [
             {"source": name.removeprefix(prefix), "reason": REJECTION_REASONS[flags[name]]}
             for name in names
@@ -316,8 +332,8 @@ def _report(
     opened = np.array([release["opened"] for release in numbers], np.int64)
     totals = (running_totals(feed.plan, opened) / feed.scale).tolist()
     errors = [feed.deviation(interval) for interval in range(len(numbers))]
-    half = float(special.ndtri((1 + question.confidence) / 2)) * errors[-1]
-    interval = (totals[-1] - half, totals[-1] + half)
+    half_width = float(special.ndtri((1 + question.confidence) / 2)) * errors[-1]
+    interval = (totals[-1] - half_width, totals[-1] + half_width)
     newest = numbers[-1]
     releases = [
         {
@@ -367,7 +383,9 @@ def _report(
             "per_day": request.per_day,
             "first_day": request.day,
             "way": feed.plan.way,
-            "errors": {way: error / feed.scale for way, error in feed.plan.errors.items()},
+            "errors": {
+                mechanism: error / feed.scale for mechanism, error in feed.plan.errors.items()
+            },
             "each": releases,
         },
     }

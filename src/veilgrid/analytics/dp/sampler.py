@@ -73,16 +73,16 @@ class Bits:
 def _laplace(bits: Bits, scale: int) -> int:
     """Sample the discrete Laplace distribution, proportional to ``exp(-abs(x) / scale)``."""
     while True:
-        rest = bits.below(scale)
-        if not bits.happens_exp(Fraction(rest, scale)):
+        remainder = bits.below(scale)
+        if not bits.happens_exp(Fraction(remainder, scale)):
             continue
-        turns = 0
+        quotient = 0
         while bits.happens_exp(Fraction(1)):
-            turns += 1
-        size, is_negative = rest + scale * turns, bool(bits.bits(1))
-        if is_negative and size == 0:
+            quotient += 1
+        magnitude, is_negative = remainder + scale * quotient, bool(bits.bits(1))
+        if is_negative and magnitude == 0:
             continue
-        return -size if is_negative else size
+        return -magnitude if is_negative else magnitude
 
 
 def discrete_gaussian(randomness: Randomness, variance: Fraction, count: int) -> list[int]:
@@ -92,14 +92,14 @@ def discrete_gaussian(randomness: Randomness, variance: Fraction, count: int) ->
     ----------
     randomness
         The source of random bytes.
-    variance : > 0, steps squared
+    variance : > 0
         Parameter of the distribution, a fraction; nearly its variance.
     count
         The number of independent samples.
 
     Returns
     -------
-    (draw,), steps
+    (sample,)
         Algorithm 3 of [Canonne, Kamath and Steinke 2020].
     """
     if variance <= 0:
@@ -125,7 +125,7 @@ def poisson_limits(mean: Fraction) -> tuple[int, tuple[int, ...]]:
     """
     if not 0 < mean <= VARIANCE_MAX:
         problem = f"found mean {float(mean):g}, expected 0..{VARIANCE_MAX}"
-        raise InputError([Finding("noise", problem, "use a coarser step")])
+        raise InputError([Finding("noise", problem, "use a coarser unit")])
     mode = mean.numerator // mean.denominator
     above, below = [1 << _WORK_BITS], []
     k = mode
@@ -138,11 +138,11 @@ def poisson_limits(mean: Fraction) -> tuple[int, tuple[int, ...]]:
         below.append(mass)
         k -= 1
     masses = below[::-1] + above
-    total, running, limits = sum(masses), 0, []
+    total, running, thresholds = sum(masses), 0, []
     for mass in masses:
         running += mass
-        limits.append((running << TABLE_BITS) // total)
-    return mode - len(below), tuple(limits)
+        thresholds.append((running << TABLE_BITS) // total)
+    return mode - len(below), tuple(thresholds)
 
 
 def sample_from_table(
@@ -164,19 +164,19 @@ def sample_from_table(
         The number of independent samples.
     """
     invariant(bits >= 64, "a first comparison takes 64 bits")
-    tops = [min(limit >> (bits - 64), 2**64 - 1) for limit in limits]
-    table = np.array(tops, np.uint64)
+    high_words = [min(limit >> (bits - 64), 2**64 - 1) for limit in limits]
+    table = np.array(high_words, np.uint64)
     words = np.frombuffer(randomness.octets(8 * count), "<u8")
     first = np.searchsorted(table, words, side="left")
     last = np.searchsorted(table, words, side="right")
-    out: Integers = last.astype(np.int64)
-    for place in np.flatnonzero(first != last).tolist():
-        rest = int.from_bytes(randomness.octets(-(-(bits - 64) // 8)), "little")
-        draw = (int(words[place]) << (bits - 64)) | (rest & ((1 << (bits - 64)) - 1))
-        out[place] = int(first[place]) + sum(
-            limits[k] <= draw for k in range(int(first[place]), int(last[place]))
+    indices: Integers = last.astype(np.int64)
+    for index in np.flatnonzero(first != last).tolist():
+        low_bits = int.from_bytes(randomness.octets(-(-(bits - 64) // 8)), "little")
+        draw = (int(words[index]) << (bits - 64)) | (low_bits & ((1 << (bits - 64)) - 1))
+        indices[index] = int(first[index]) + sum(
+            limits[k] <= draw for k in range(int(first[index]), int(last[index]))
         )
-    return np.asarray(np.minimum(out, len(limits) - 1) + lowest, np.int64)
+    return np.asarray(np.minimum(indices, len(limits) - 1) + lowest, np.int64)
 
 
 def skellam(randomness: Randomness, variance: Fraction, count: int) -> Integers:
@@ -189,15 +189,15 @@ def skellam(randomness: Randomness, variance: Fraction, count: int) -> Integers:
     ----------
     randomness
         The source of random bytes.
-    variance : 0..4e6, steps squared
+    variance : 0..4e6
         The variance, as a fraction.
     count
         The number of independent samples.
 
     Returns
     -------
-    (draw,), steps
+    (sample,)
     """
-    lowest, limits = poisson_limits(variance / 2)
-    both = sample_from_table(randomness, lowest, limits, TABLE_BITS, 2 * count)
-    return np.asarray(both[:count] - both[count:], np.int64)
+    lowest, thresholds = poisson_limits(variance / 2)
+    samples = sample_from_table(randomness, lowest, thresholds, TABLE_BITS, 2 * count)
+    return np.asarray(samples[:count] - samples[count:], np.int64)

@@ -1,4 +1,7 @@
-"""Read a table of devices and an optional table of common-shock scenarios."""
+"""Read a table of devices and an optional table of common-shock scenarios.
+
+A common shock, such as a storm, makes many devices fail together.
+"""
 
 from typing import Final
 
@@ -41,21 +44,21 @@ def read_fleet(
         read(shocks, TableSchema(required=SHOCKS, optional=FLEET[2:]), notes) if shocks else None
     )
     names = [row.cells["scenario"] for row in shock_table.rows] if shock_table else []
-    own_names = [name for name in dict.fromkeys(names) if name and name not in FLEET]
-    schema = TableSchema(required=columns, names=own_names, unit="share")
+    scenario_names = [name for name in dict.fromkeys(names) if name and name not in FLEET]
+    schema = TableSchema(required=columns, names=scenario_names, unit="share")
     table = read(source, schema, notes)
     scenarios = _read_shocks(shock_table, table, notes) if shock_table else {}
     if not table.rows and not notes.findings:
         notes.fault(table.file, "contains no devices", "give at least one row below the header")
     devices: list[str] = []
-    seen: dict[str, int] = {}
-    sizes: list[float | None] = []
+    first_rows: dict[str, int] = {}
+    capacities: list[float | None] = []
     base_failure: list[float | None] = []
     shock_columns = [name for name in scenarios if name in table.header]
     shock_rows: dict[str, list[float | None]] = {name: [] for name in shock_columns}
     for row in source.track(table.rows, "checked"):
-        devices.append(read_name(table, row, columns[0], notes, seen))
-        sizes.append(cell(table, row, columns[1], at_least_zero, notes))
+        devices.append(read_name(table, row, columns[0], notes, first_rows))
+        capacities.append(cell(table, row, columns[1], at_least_zero, notes))
         base_failure.append(cell(table, row, "failure_probability", probability, notes))
         for name in shock_columns:
             shock_rows[name].append(cell(table, row, name, probability, notes))
@@ -64,19 +67,23 @@ def read_fleet(
         if columns == FLEET and column not in (*FLEET, *shock_columns):
             advice = "" if shocks else "give --scenarios with the probability of each"
             notes.remark(f"{table.file} row {table.head}, column {column}", "is not used", advice)
-    rest = 1.0 - sum(weight for weight, _ in scenarios.values())
-    weights, rows, names = [rest], [base_failure], [BASE_SCENARIO]
-    for name, (weight, everywhere) in scenarios.items():
+    base_probability = 1.0 - sum(weight for weight, _ in scenarios.values())
+    weights, rows, names = [base_probability], [base_failure], [BASE_SCENARIO]
+    for name, (weight, common_failure) in scenarios.items():
         weights.append(weight)
-        rows.append(shock_rows.get(name) or [everywhere] * len(devices))
+        rows.append(shock_rows.get(name) or [common_failure] * len(devices))
         names.append(name)
     possible = [index for index, weight in enumerate(weights) if weight > 0]
-    share = np.array([weights[index] for index in possible])
-    history = FailureModel(
-        share / share.sum(), np.array([rows[index] for index in possible], np.float64)
+    probabilities = np.array([weights[index] for index in possible])
+    failure_model = FailureModel(
+        probabilities / probabilities.sum(),
+        np.array([rows[index] for index in possible], np.float64),
     )
     fleet = FleetTable(
-        devices, np.array(sizes, np.float64), [names[index] for index in possible], history
+        devices,
+        np.array(capacities, np.float64),
+        [names[index] for index in possible],
+        failure_model,
     )
     return fleet, notes.remarks
 
@@ -84,27 +91,27 @@ def read_fleet(
 def _read_shocks(table: Table, fleet: Table, notes: Notes) -> dict[str, tuple[float, float | None]]:
     """Return each scenario's probability and its common failure probability, if it has one."""
     scenarios: dict[str, tuple[float, float | None]] = {}
-    seen: dict[str, int] = {}
-    has_own = "failure_probability" in table.header
+    first_rows: dict[str, int] = {}
+    has_common_failure = "failure_probability" in table.header
     for row in table.rows:
-        name = read_name(table, row, "scenario", notes, seen)
+        name = read_name(table, row, "scenario", notes, first_rows)
         weight = cell(table, row, "probability", probability, notes)
-        everywhere = None
-        here = table.at(row.line, "scenario")
+        common_failure = None
+        location = table.at(row.line, "scenario")
         if name in (*FLEET, BASE_SCENARIO):
-            notes.fault(here, f"{name} is not a name for a scenario", "choose another one")
+            notes.fault(location, f"{name} is not a name for a scenario", "choose another one")
         elif name not in fleet.header:
-            if not has_own:
+            if not has_common_failure:
                 advice = "add that column, or a column failure_probability to this file"
-                notes.fault(here, f"{fleet.file} has no column {name}", advice)
+                notes.fault(location, f"{fleet.file} has no column {name}", advice)
             else:
-                everywhere = cell(table, row, "failure_probability", probability, notes)
-        scenarios[name] = (weight or 0.0, everywhere)
+                common_failure = cell(table, row, "failure_probability", probability, notes)
+        scenarios[name] = (weight or 0.0, common_failure)
     total = sum(weight for weight, _ in scenarios.values())
     if total > 1.0 + 1e-9:
         problem = f"probabilities add up to {total:g}, at most 1"
         notes.fault(f"{table.file} column probability", problem, "the remainder is the base case")
     if len(scenarios) >= SCENARIO_COUNT_MAX:
-        most = SCENARIO_COUNT_MAX - 1
-        notes.fault(table.file, f"has {len(scenarios)} scenarios, at most {most}")
+        count_max = SCENARIO_COUNT_MAX - 1
+        notes.fault(table.file, f"has {len(scenarios)} scenarios, at most {count_max}")
     return scenarios

@@ -1,4 +1,10 @@
-"""Read a history of readings and its labelled events, for the sensitivity analysis."""
+"""Read a history of readings and its labelled events, for the sensitivity analysis.
+
+A *source* is a meter or device that submits a reading, and a *round* is one execution of a query on
+one reading per source. A source's *tier* is its kind of operator (TSO, DSO, aggregator or
+household), which sets its base weight. An *event* names a faulty source of a round or gives the
+round's true value (``truth``).
+"""
 
 from typing import Any, Final
 
@@ -35,25 +41,25 @@ def read_rounds(source: TableInput) -> tuple[ReadingHistory, list[Finding]]:
             [Finding(source.name, "holds no readings", "give one row per round and source")]
         )
     has_baseline = "baseline" in table.header
-    about: dict[str, tuple[Any, ...]] = {}
+    source_attributes: dict[str, tuple[Any, ...]] = {}
     readings: dict[tuple[int, str], float | None] = {}
     for row in table.rows:
-        _add_reading(table, row, has_baseline, about, readings, notes)
+        _add_reading(table, row, has_baseline, source_attributes, readings, notes)
     raise_errors(notes)
-    names = tuple(about)
-    labels = tuple(sorted({label for label, _ in readings}))
-    values = np.zeros((len(labels), len(names)))
+    names = tuple(source_attributes)
+    round_numbers = tuple(sorted({round_number for round_number, _ in readings}))
+    values = np.zeros((len(round_numbers), len(names)))
     is_present = np.zeros(values.shape, np.bool_)
-    at = {name: k for k, name in enumerate(names)}
-    when = {label: k for k, label in enumerate(labels)}
-    for (label, name), value in readings.items():
+    source_index = {name: k for k, name in enumerate(names)}
+    round_index = {round_number: k for k, round_number in enumerate(round_numbers)}
+    for (round_number, name), value in readings.items():
         if value is not None:
-            values[when[label], at[name]] = value
-            is_present[when[label], at[name]] = True
+            values[round_index[round_number], source_index[name]] = value
+            is_present[round_index[round_number], source_index[name]] = True
     if len(names) < 3:
         problem = f"{len(names)} sources, at least 3 are needed to compare them"
         raise InputError([Finding(f"{source.name}, column source", problem)])
-    tiers, lower, upper, baselines = zip(*about.values(), strict=True)
+    tiers, lower, upper, baselines = zip(*source_attributes.values(), strict=True)
     baseline = np.array(baselines, np.float64) if has_baseline else None
     history = ReadingHistory(
         names=names,
@@ -63,7 +69,7 @@ def read_rounds(source: TableInput) -> tuple[ReadingHistory, list[Finding]]:
         baseline=baseline,
         values=values,
         is_present=is_present,
-        labels=labels,
+        labels=round_numbers,
     )
     return history, notes.remarks
 
@@ -76,23 +82,23 @@ def _add_reading(
     readings: dict[tuple[int, str], float | None],
     notes: Notes,
 ) -> None:
-    """Add one row to ``about`` and ``readings``, or record its errors in ``notes``."""
-    before = len(notes.findings)
-    label = _round(table, row, notes)
+    """Record one row's reading and the attributes of its source, or the row's errors."""
+    error_count = len(notes.findings)
+    round_number = _round(table, row, notes)
     name = row.cells["source"]
     if not name:
         notes.fault(table.at(row.line, "source"), "is empty", "every row needs a name")
     tier = row.cells["tier"]
     if tier not in TIERS:
-        here = table.at(row.line, "tier")
-        notes.fault(here, f"found {row.cells['tier']!r}", f"expected {', '.join(TIERS)}")
+        location = table.at(row.line, "tier")
+        notes.fault(location, f"found {row.cells['tier']!r}", f"expected {', '.join(TIERS)}")
     columns = ["lower", "upper", *(["baseline"] if has_baseline else [])]
     numbers = {column: _number(table, row, column, notes) for column in columns}
     text = row.cells["value"]
-    # A reading that is no finite number is a fault of the sensor and counts as missing.
+    # A reading that is not finite indicates a sensor fault and counts as missing.
     is_empty = is_missing(text) or text.lower() in ("inf", "-inf")
     value = None if is_empty else _number(table, row, "value", notes)
-    if len(notes.findings) > before or label is None:
+    if len(notes.findings) > error_count or round_number is None:
         return
     lower, upper, baseline = numbers["lower"], numbers["upper"], numbers.get("baseline")
     if lower is not None and upper is not None and not lower < upper:
@@ -100,16 +106,18 @@ def _add_reading(
         notes.fault(table.at(row.line, "lower"), problem)
     if baseline is not None and not baseline > 0:
         notes.fault(table.at(row.line, "baseline"), f"found {baseline:g}, must be above 0")
-    known = (tier, lower, upper, baseline)
-    if about.setdefault(name, known) != known:
+    attributes = (tier, lower, upper, baseline)
+    if about.setdefault(name, attributes) != attributes:
         advice = "tier, bounds and baseline of a source stay the same in all rounds"
         notes.fault(table.at(row.line, "source"), f"{name} differs from an earlier row", advice)
-    if (label, name) in readings:
-        is_same = readings[label, name] == value
-        note = notes.remark if is_same else notes.fault
-        problem = f"{name} already has {'this' if is_same else 'another'} reading in round {label}"
-        note(table.at(row.line, "source"), problem)
-    readings[label, name] = value
+    if (round_number, name) in readings:
+        is_same = readings[round_number, name] == value
+        report = notes.remark if is_same else notes.fault
+        problem = (
+            f"{name} already has {'this' if is_same else 'another'} reading in round {round_number}"
+        )
+        report(table.at(row.line, "source"), problem)
+    readings[round_number, name] = value
 
 
 def _round(table: Table, row: Row, notes: Notes) -> int | None:
@@ -141,12 +149,17 @@ def read_events(source: TableInput, rounds: ReadingHistory) -> tuple[RoundLabels
     notes = Notes()
     table = read(source, _EVENT_COLUMNS, notes)
     check_unknown_columns(table, _EVENT_COLUMNS, notes)
-    truths: dict[int, float] = {}
-    bad: dict[int, set[str]] = {}
+    true_values: dict[int, float] = {}
+    faulty_sources: dict[int, set[str]] = {}
     for row in table.rows:
-        _add_label(table, row, _round(table, row, notes), rounds, truths, bad, notes)
+        _add_label(
+            table, row, _round(table, row, notes), rounds, true_values, faulty_sources, notes
+        )
     raise_errors(notes)
-    labels = RoundLabels(truths, {label: frozenset(names) for label, names in bad.items()})
+    labels = RoundLabels(
+        true_values,
+        {round_number: frozenset(names) for round_number, names in faulty_sources.items()},
+    )
     return labels, notes.remarks
 
 

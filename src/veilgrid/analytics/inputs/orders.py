@@ -1,4 +1,7 @@
-"""Read the tables of market orders and of side payments."""
+"""Read the tables of market orders and of side payments.
+
+A *capability* is the verified quantity that a participant is able to trade.
+"""
 
 from dataclasses import dataclass
 from decimal import Decimal, InvalidOperation
@@ -51,12 +54,12 @@ def read_orders(
     is_buy = np.empty(len(table.rows), bool)
     numbers = np.empty((4, len(table.rows)), np.float64)
     for row in source.track(table.rows, "checked"):
-        row_notes = Notes()
-        order = _parse_order(table, row, price_factor, row_notes)
-        if row_notes.findings:
-            reason = "; ".join(str(entry) for entry in row_notes.findings)
+        row_diagnostics = Notes()
+        order = _parse_order(table, row, price_factor, row_diagnostics)
+        if row_diagnostics.findings:
+            reason = "; ".join(str(entry) for entry in row_diagnostics.findings)
             skipped.append((row.cells["participant"] or f"{row.line}", reason))
-            notes.findings.extend(row_notes.findings)
+            notes.findings.extend(row_diagnostics.findings)
             continue
         price = parsed_prices.setdefault(row.cells["price"], order.price or Fraction(0))
         is_buy[len(participants)] = row.cells["side"] == "buy"
@@ -118,31 +121,33 @@ def _per_quantity(table: Table, notes: Notes) -> Fraction:
     price, quantity = table.units.get("price"), table.units.get("quantity")
     if price is None or quantity is None or price.kind != "price":
         return Fraction(1)
-    times = Fraction(price.size * quantity.size)
-    if times in (1, Fraction(1, 100)):  # in the currency, or in hundredths of it as ct/kWh
+    price_factor = Fraction(price.size * quantity.size)
+    if price_factor in (1, Fraction(1, 100)):  # in the currency, or in hundredths of it as ct/kWh
         return Fraction(1)
-    problem = f"is read per unit of quantity, times {float(times):g}"
+    problem = f"is read per unit of quantity, times {float(price_factor):g}"
     notes.remark(f"{table.file} row {table.head}, column price", problem)
-    return times
+    return price_factor
 
 
 def _units(table: Table, *, with_bus: bool) -> dict[str, str]:
     """Return the units of price, quantity and money after conversion."""
     price, quantity = table.units.get("price"), table.units.get("quantity")
-    amount = "MW" if with_bus else written(quantity)
-    money = ""
+    quantity_unit = "MW" if with_bus else written(quantity)
+    currency = ""
     if price is not None and quantity is not None and price.kind == "price":
         is_hundredth = price.size * quantity.size == Decimal("0.01")
-        money = "ct" if is_hundredth else "".join(price.currencies)
+        currency = "ct" if is_hundredth else "".join(price.currencies)
     elif price is not None and price.kind == "money" and price.size == 1:
-        money = "".join(price.currencies)
-    if len(money) > 3:  # The symbol is ambiguous between currencies.
-        money = ""
-    is_power = amount.endswith("W")
+        currency = "".join(price.currencies)
+    if len(currency) > 3:  # The symbol is ambiguous between currencies.
+        currency = ""
+    is_power = quantity_unit.endswith("W")
     return {
-        "price": f"{money}/{amount}{'h' if is_power else ''}" if money and amount else "",
-        "quantity": amount,
-        "money": f"{money} an hour" if money and is_power else money,
+        "price": f"{currency}/{quantity_unit}{'h' if is_power else ''}"
+        if currency and quantity_unit
+        else "",
+        "quantity": quantity_unit,
+        "money": f"{currency} an hour" if currency and is_power else currency,
     }
 
 

@@ -1,4 +1,9 @@
-"""Read a table of readings with their sources' bounds."""
+"""Read a table of readings with their sources' bounds.
+
+A *source* is a meter or device that submits a reading. A source's *tier* is its kind of operator
+(TSO, DSO, aggregator or household), which sets its base weight. ``baseline`` is its expected
+reading, and ``usual`` is the median of its readings at comparable times.
+"""
 
 from collections.abc import Sequence
 from dataclasses import dataclass
@@ -79,25 +84,27 @@ def read_readings(
     check_unknown_columns(table, (*COLUMNS, *OPTIONAL, *others), notes)
     skipped = [(f"row {entry.where.rpartition(' ')[2]}", str(entry)) for entry in notes.findings]
     accepted: dict[tuple[int, str], _Reading] = {}
-    ordinary = [None] * len(table.rows) if is_series else _parse_valid_rows(table)
-    for row, parsed in zip(source.track(table.rows, "checked"), ordinary, strict=True):
-        row_notes = Notes()
-        reading = parsed or _parse_row(table, row, row_notes, is_series=is_series)
-        before = accepted.get((reading.interval, reading.source.name)) if reading else None
-        if before is not None and before == reading:
+    parsed_rows = [None] * len(table.rows) if is_series else _parse_valid_rows(table)
+    for row, parsed in zip(source.track(table.rows, "checked"), parsed_rows, strict=True):
+        row_diagnostics = Notes()
+        reading = parsed or _parse_row(table, row, row_diagnostics, is_series=is_series)
+        earlier = accepted.get((reading.interval, reading.source.name)) if reading else None
+        if earlier is not None and earlier == reading:
             notes.remark(
                 table.at(row.line, "source"),
-                f"{before.source.name} is repeated with identical cells",
+                f"{earlier.source.name} is repeated with identical cells",
             )
-        elif before is not None:
-            problem = f"{before.source.name} appears twice, with different cells"
-            row_notes.fault(table.at(row.line, "source"), problem, "keep one reading of a source")
+        elif earlier is not None:
+            problem = f"{earlier.source.name} appears twice, with different cells"
+            row_diagnostics.fault(
+                table.at(row.line, "source"), problem, "keep one reading of a source"
+            )
         elif reading is not None:
             accepted[reading.interval, reading.source.name] = reading
-        if row_notes.findings:
+        if row_diagnostics.findings:
             name = row.cells["source"] or f"row {row.line}"
-            skipped.append((name, "; ".join(str(fault) for fault in row_notes.findings)))
-            notes.findings += row_notes.findings
+            skipped.append((name, "; ".join(str(error) for error in row_diagnostics.findings)))
+            notes.findings += row_diagnostics.findings
     if not skips_bad_rows:
         raise_errors(notes)
     if not accepted and not skipped:
@@ -117,21 +124,21 @@ def read_readings(
 def _parse_valid_rows(table: Table) -> list[_Reading | None]:
     """Parse the complete, valid rows in one vectorised pass; other rows give None."""
     numbers = {column: table.numbers(column) for column in NUMERIC if column in table.header}
-    is_sound = numbers["lower"] <= numbers["upper"]
+    are_valid = numbers["lower"] <= numbers["upper"]
     for column, values in numbers.items():
-        is_sound &= values > 0.0 if column in ("baseline", "usual") else np.isfinite(values)
+        are_valid &= values > 0.0 if column in ("baseline", "usual") else np.isfinite(values)
     if "reliability" in numbers:
-        is_sound &= (numbers["reliability"] >= 0.0) & (numbers["reliability"] <= 1.0)
+        are_valid &= (numbers["reliability"] >= 0.0) & (numbers["reliability"] <= 1.0)
     if "usual" in numbers and "baseline" not in numbers:
-        is_sound[:] = False
+        are_valid[:] = False
     absent = [None] * len(table.rows)
     columns = [numbers[column].tolist() if column in numbers else absent for column in NUMERIC]
     readings: list[_Reading | None] = []
-    for row, sound, value, *rest in zip(table.rows, is_sound.tolist(), *columns, strict=True):
+    for row, is_valid, value, *rest in zip(table.rows, are_valid.tolist(), *columns, strict=True):
         name, tier, region = row.cells["source"], row.cells["tier"], row.cells.get("region", "")
-        if sound and name and tier in TIERS and (region or "region" not in row.cells):
-            lower, upper, baseline, usual, reliability = rest
-            source = Source(name, tier, lower, upper, baseline, reliability, usual)
+        if is_valid and name and tier in TIERS and (region or "region" not in row.cells):
+            lower, upper, baseline, typical_reading, reliability = rest
+            source = Source(name, tier, lower, upper, baseline, reliability, typical_reading)
             readings.append(_Reading(source, value, region, 0))
         else:
             readings.append(None)
@@ -143,7 +150,7 @@ def _parse_row(table: Table, row: Row, notes: Notes, *, is_series: bool) -> _Rea
     cells = row.cells
     value = None if is_missing(cells.get("value", "")) else cell(table, row, "value", _any, notes)
     lower, upper = (cell(table, row, column, _any, notes) for column in ("lower", "upper"))
-    baseline, usual = (
+    baseline, typical_reading = (
         cell(table, row, column, _above_zero, notes) if column in cells else None
         for column in ("baseline", "usual")
     )
@@ -167,11 +174,11 @@ def _parse_row(table: Table, row: Row, notes: Notes, *, is_series: bool) -> _Rea
     interval = _interval(table, row, notes) if is_series else 0
     if notes.findings or lower is None or upper is None:
         return None
-    source = Source(cells["source"], tier, lower, upper, baseline, reliability, usual)
+    source = Source(cells["source"], tier, lower, upper, baseline, reliability, typical_reading)
     return _Reading(source, value, cells.get("region", ""), interval)
 
 
-def _any(value: float) -> str:  # noqa: ARG001 - a rule that every number keeps
+def _any(value: float) -> str:  # noqa: ARG001 - every number is valid
     return ""
 
 

@@ -158,11 +158,11 @@ def probability(value: float) -> str:
 def read_name(table: Table, row: Row, column: str, notes: Notes, seen: dict[str, int]) -> str:
     """Return the name in a cell, recording an error if it is empty or a duplicate."""
     name = row.cells[column]
-    here = table.at(row.line, column)
+    location = table.at(row.line, column)
     if not name:
-        notes.fault(here, "is empty", "every row needs a name")
+        notes.fault(location, "is empty", "every row needs a name")
     elif name in seen:
-        notes.fault(here, f"{name} is already in row {seen[name]}", "names are unique")
+        notes.fault(location, f"{name} is already in row {seen[name]}", "names are unique")
     seen.setdefault(name, row.line)
     return name
 

@@ -2,6 +2,10 @@
 
 The committee opens only the price and the volume. The quantity at the marginal price, the side that
 is rationed and all individual trades stay secret-shared.
+
+A *round* is one clearing of the market, and a *tick* is a price as a multiple of the price
+resolution. Orders are *inframarginal* if their limit is better than the clearing price, and
+*marginal* if it equals that price.
 """
 
 from dataclasses import dataclass
@@ -46,13 +50,13 @@ def award(
 
     Returns
     -------
-    price, awards
-        Awards are (order,), in parts of a weighted step: see :data:`UNIT`.
+    price, allocations
+        The allocations are (order,), in weighted fixed-point units times :data:`UNIT`.
     """
     allocation = yield from start_allocation(mpc, batch, is_buy, weights, rule)
-    awards = yield from allocation.rest
+    allocations = yield from allocation.rest
     opened = yield from mpc.open(allocation.volume)
-    return allocation.price(opened[0]), awards
+    return allocation.price(opened[0]), allocations
 
 
 @dataclass(frozen=True, slots=True, eq=False)
@@ -87,23 +91,27 @@ def start_allocation(
     """Find the price and the volume; :attr:`PendingAllocation.rest` completes the allocation."""
     point = yield from search(mpc, batch, is_buy, weights)
     low, high = tick_of(point.low), tick_of(point.high)
-    edges = (point.high, point.high) if rule == REDUCTION else (point.low, point.high)
-    is_split = rule != REDUCTION and low == high
-    if is_split:
-        better, at = yield from together(
-            _select_inframarginal(mpc, batch, weights, point, edges, is_buy),
+    price_digits = (point.high, point.high) if rule == REDUCTION else (point.low, point.high)
+    is_rationed = rule != REDUCTION and low == high
+    if is_rationed:
+        inframarginal, marginal = yield from together(
+            _select_inframarginal(mpc, batch, weights, point, price_digits, is_buy),
             _select_marginal(mpc, batch, weights, point),
         )
-        volume, rest = yield from _ration(mpc, better, at, is_buy)
-        return PendingAllocation(rule, low, high, volume, better + at, rest)
-    better = yield from _select_inframarginal(mpc, batch, weights, point, edges, is_buy)
-    volume = yield from _minimum(mpc, *_totals(better, is_buy))
-    rest = (
-        _serve_in_order(mpc, better, volume, is_buy)
-        if rule == REDUCTION
-        else _serve_in_full(better)
+        volume, remaining_program = yield from _ration(mpc, inframarginal, marginal, is_buy)
+        return PendingAllocation(
+            rule, low, high, volume, inframarginal + marginal, remaining_program
+        )
+    inframarginal = yield from _select_inframarginal(
+        mpc, batch, weights, point, price_digits, is_buy
     )
-    return PendingAllocation(rule, low, high, volume, better, rest)
+    volume = yield from _minimum(mpc, *_totals(inframarginal, is_buy))
+    remaining_program = (
+        _serve_in_order(mpc, inframarginal, volume, is_buy)
+        if rule == REDUCTION
+        else _serve_in_full(inframarginal)
+    )
+    return PendingAllocation(rule, low, high, volume, inframarginal, remaining_program)
 
 
 def _serve_in_full(better: Shares) -> Steps[Shares]:
@@ -124,26 +132,26 @@ def _select_inframarginal(
     edges: tuple[tuple[int, ...], tuple[int, ...]],
     is_buy: Mask,
 ) -> Steps[Shares]:
-    """Return each order's quantity if buying above the first, or selling below the second edge.
+    """Return the quantities of buy orders above the first price and sell orders below the second.
 
     A price is higher if it agrees up to some digit and is larger there: one product per order.
     """
     digits = np.arange(RADIX)
-    beyond = {
-        f"digit {level}": ((digits > buy).astype(np.int64), (digits < sell).astype(np.int64))
-        for level, (buy, sell) in enumerate(zip(*edges, strict=True))
+    is_better = {
+        f"digit {position}": ((digits > buy).astype(np.int64), (digits < sell).astype(np.int64))
+        for position, (buy, sell) in enumerate(zip(*edges, strict=True))
     }
-    columns = project_by_side(batch, is_buy, beyond)
+    columns = project_by_side(batch, is_buy, is_better)
     largest = int(columns[0].bound) * max(int(weights.max(initial=0)), 1)
     total: Shares = apply_weights(columns[0], weights).claim(largest)
     if len(columns) == 1:
         return total
-    actives = []
-    for level in range(1, len(columns)):
-        buying, selling = (point.active[edge[:level]] for edge in edges)
-        actives.append(_by_side(buying, selling, is_buy))
-    rest = yield from sum_of_products(mpc, actives, columns[1:])
-    return (total + rest).claim(largest)
+    prefix_quantities = []
+    for position in range(1, len(columns)):
+        buying, selling = (point.active[side_digits[:position]] for side_digits in edges)
+        prefix_quantities.append(_by_side(buying, selling, is_buy))
+    lower_digit_terms = yield from sum_of_products(mpc, prefix_quantities, columns[1:])
+    return (total + lower_digit_terms).claim(largest)
 
 
 def _by_side(buying: Shares, selling: Shares, is_buy: Mask) -> Shares:
@@ -157,33 +165,33 @@ def _select_marginal(
 ) -> Steps[Shares]:
     """Return each order's quantity if its price is the clearing one."""
     last = len(point.low) - 1
-    chosen = np.zeros(RADIX, np.int64)
-    chosen[point.low[last]] = 1
-    matches: Shares = batch.project(f"digit {last}", chosen)
+    selector = np.zeros(RADIX, np.int64)
+    selector[point.low[last]] = 1
+    matches: Shares = batch.project(f"digit {last}", selector)
     if last == 0:
         return apply_weights(matches, weights)
-    active = point.active[point.low[:last]]
-    product = yield from sum_of_products(mpc, [active], [matches])
-    marginal: Shares = product.claim(active.bound)
+    prefix_quantities = point.active[point.low[:last]]
+    product = yield from sum_of_products(mpc, [prefix_quantities], [matches])
+    marginal: Shares = product.claim(prefix_quantities.bound)
     return marginal
 
 
 def _totals(quantities: Shares, is_buy: Mask) -> tuple[Shares, Shares]:
-    listed = is_buy.astype(np.int64)
-    return quantities.weighted_sum(listed), quantities.weighted_sum(1 - listed)
+    buy_weights = is_buy.astype(np.int64)
+    return quantities.weighted_sum(buy_weights), quantities.weighted_sum(1 - buy_weights)
 
 
 def _minimum(mpc: Mpc, bought: Shares, sold: Shares) -> Steps[Shares]:
-    gap = bought - sold
-    lack = yield from mpc.where_negative(gap, gap)
-    return (sold + lack).claim(max(bought.bound, sold.bound))
+    difference = bought - sold
+    negative_part = yield from mpc.where_negative(difference, difference)
+    return (sold + negative_part).claim(max(bought.bound, sold.bound))
 
 
 def _serve_in_order(mpc: Mpc, better: Shares, volume: Shares, is_buy: Mask) -> Steps[Shares]:
     """Serve each side in row order, up to the volume of the shorter side."""
     rows = [np.flatnonzero(is_buy), np.flatnonzero(~is_buy)]
-    served = concatenate([better[side_rows] for side_rows in rows if side_rows.size])
-    before = concatenate(
+    quantities = concatenate([better[side_rows] for side_rows in rows if side_rows.size])
+    cumulative_before = concatenate(
         [
             mpc.wrap(running_sums(better[side_rows].data), better.bound * len(side_rows))
             - better[side_rows]
@@ -191,30 +199,41 @@ def _serve_in_order(mpc: Mpc, better: Shares, volume: Shares, is_buy: Mask) -> S
             if side_rows.size
         ]
     )
-    room = volume.repeat(len(served)) - before
-    nothing = mpc.constant([0] * len(served))
-    clipped = yield from clip(mpc, room, nothing, served)
-    back = np.argsort(np.concatenate(rows), kind="stable")
-    served_back: Shares = clipped.claim(better.bound)[back] * UNIT
-    return served_back
+    remaining = volume.repeat(len(quantities)) - cumulative_before
+    zeros = mpc.constant([0] * len(quantities))
+    clipped = yield from clip(mpc, remaining, zeros, quantities)
+    original_order = np.argsort(np.concatenate(rows), kind="stable")
+    allocations: Shares = clipped.claim(better.bound)[original_order] * UNIT
+    return allocations
 
 
 def _ration(
     mpc: Mpc, better: Shares, at: Shares, is_buy: Mask
 ) -> Steps[tuple[Shares, Steps[Shares]]]:
     """Return the volume and a program that rations the orders at the marginal price."""
-    full, edge = _totals(better, is_buy), _totals(at, is_buy)
-    bought, sold = full[0] + edge[0], full[1] + edge[1]
-    most = max(bought.bound, sold.bound)
-    is_short = yield from mpc.is_negative(bought - sold)
-    swing = concatenate([bought - sold, full[1] - full[0], edge[1] - edge[0]])
-    chosen = yield from mpc.multiply(is_short, swing)
-    volume = (sold + chosen[0]).claim(most)
+    inframarginal_totals, marginal_totals = _totals(better, is_buy), _totals(at, is_buy)
+    bought, sold = (
+        inframarginal_totals[0] + marginal_totals[0],
+        inframarginal_totals[1] + marginal_totals[1],
+    )
+    bound = max(bought.bound, sold.bound)
+    is_demand_short = yield from mpc.is_negative(bought - sold)
+    differences = concatenate(
+        [
+            bought - sold,
+            inframarginal_totals[1] - inframarginal_totals[0],
+            marginal_totals[1] - marginal_totals[0],
+        ]
+    )
+    selected = yield from mpc.multiply(is_demand_short, differences)
+    volume = (sold + selected[0]).claim(bound)
     # The longer side: sellers if less is bought than sold.
-    fixed = (full[0] + chosen[1]).claim(most)
-    size = (edge[0] + chosen[2]).claim(most)
-    left = (volume - fixed).claim(most)
-    return volume, _serve_pro_rata(mpc, better, at, is_buy, is_short, left, size)
+    served_in_full = (inframarginal_totals[0] + selected[1]).claim(bound)
+    marginal_total = (marginal_totals[0] + selected[2]).claim(bound)
+    remaining = (volume - served_in_full).claim(bound)
+    return volume, _serve_pro_rata(
+        mpc, better, at, is_buy, is_demand_short, remaining, marginal_total
+    )
 
 
 def _serve_pro_rata(
@@ -227,25 +246,25 @@ def _serve_pro_rata(
     size: Shares,
 ) -> Steps[Shares]:
     """Serve the longer side's marginal orders pro rata and all better orders in full."""
-    part = yield from _ratio(mpc, left, size)
-    missing = yield from mpc.multiply(is_short, UNIT - part)
-    selling = (UNIT - missing).claim(UNIT)
-    buying = (part + missing).claim(UNIT)
-    parts = _by_side(buying, selling, is_buy)
-    rationed = yield from sum_of_products(mpc, [at], [parts])
+    ratio = yield from _ratio(mpc, left, size)
+    seller_shortfall = yield from mpc.multiply(is_short, UNIT - ratio)
+    selling = (UNIT - seller_shortfall).claim(UNIT)
+    buying = (ratio + seller_shortfall).claim(UNIT)
+    ratios = _by_side(buying, selling, is_buy)
+    rationed = yield from sum_of_products(mpc, [at], [ratios])
     total: Shares = better * UNIT + rationed
     return total
 
 
 def _ratio(mpc: Mpc, part: Shares, whole: Shares) -> Steps[Shares]:
-    """Return ``part`` over ``whole`` in :data:`UNIT`, rounded down; just below it if both agree."""
-    total, rest = mpc.constant([0]), part
+    """Return the quotient times :data:`UNIT`, rounded down; one less if it is exactly 1."""
+    quotient, remainder = mpc.constant([0]), part
     for _ in range(DIGITS):
-        rest = rest * BASE
-        ladder = rest.repeat(BASE - 1) - whole * list(range(1, BASE))
-        short = yield from mpc.is_negative(ladder)
-        digit = ((BASE - 1) - short.sum(BASE - 1)).claim(BASE)
+        remainder = remainder * BASE
+        differences = remainder.repeat(BASE - 1) - whole * list(range(1, BASE))
+        is_too_large = yield from mpc.is_negative(differences)
+        digit = ((BASE - 1) - is_too_large.sum(BASE - 1)).claim(BASE)
         product = yield from mpc.multiply(digit, whole)
-        rest = (rest - product).claim(whole.bound)
-        total = total * BASE + digit
-    return total.claim(UNIT)
+        remainder = (remainder - product).claim(whole.bound)
+        quotient = quotient * BASE + digit
+    return quotient.claim(UNIT)

@@ -4,6 +4,10 @@ An order consists of its quantity, a one-hot vector for each hexadecimal digit o
 first digit's vector multiplied by the quantity. The committee sums these into cumulative supply and
 demand curves, finds one digit of the clearing price by comparisons, and repeats within that digit.
 The number of comparisons does not depend on the number of orders, and no order is opened.
+
+A *round* is one clearing of the market, and a *tick* is a price as a multiple of the price
+resolution. A *layout* defines the named parts of a client's input vector and the constraints that
+the parties check on shares.
 """
 
 from collections.abc import Sequence
@@ -25,7 +29,7 @@ from veilgrid.mpc.shares import Shares, concatenate
 
 RADIX: Final = 16
 PLACE: Final = "place 0"
-"""Name of the first digit; ``digit 0`` is the quantity at that place."""
+"""The part with the first digit's one-hot vector; ``digit 0`` is that vector times the quantity."""
 
 UNIFORM: Final = "uniform-price"
 REDUCTION: Final = "trade-reduction"
@@ -50,13 +54,13 @@ def digit_count(tick_count: int) -> int:
 
 def layout_of(quantity_max: int | Integers, digits: int) -> Layout:
     """Return the layout of an order, whose quantity lies between 0 and its public cap."""
-    further = tuple(OneHot(f"digit {k}", RADIX) for k in range(1, digits))
+    later_digits = tuple(OneHot(f"digit {k}", RADIX) for k in range(1, digits))
     return Layout(
         (
             Number("quantity", 0, quantity_max),
             OneHot(PLACE, RADIX),
             Scaled("digit 0", PLACE, "quantity"),
-            *further,
+            *later_digits,
         )
     )
 
@@ -69,11 +73,11 @@ def digits_of(layout: Layout) -> int:
 def encode(layout: Layout, ticks: Integers, quantities: Integers) -> Integers:
     """Return the inputs of orders: (order, element)."""
     digits = digits_of(layout)
-    places = {
+    digit_values = {
         f"digit {k}" if k else PLACE: (ticks // RADIX ** (digits - 1 - k)) % RADIX
         for k in range(digits)
     }
-    return layout.encode({"quantity": quantities, **places})
+    return layout.encode({"quantity": quantities, **digit_values})
 
 
 @dataclass(frozen=True, slots=True)
@@ -183,29 +187,36 @@ class ClearingPoint:
 def search(mpc: Mpc, batch: BulkBatch, is_buy: Mask, weights: Integers) -> Steps[ClearingPoint]:
     """Find the lowest and the highest clearing price, digit by digit [figures 6.2]."""
     sides = ("buy", "sell")
-    first = {
+    first_digit_sums = {
         side: batch.column_sums("digit 0", np.where(is_buy == (side == "buy"), weights, 0))
         for side in sides
     }
-    nothing = mpc.constant([0])
-    demand = first["buy"].sum()
-    searches = [_Search((), dict.fromkeys(sides, nothing)) for _ in range(2)]
-    active: dict[tuple[int, ...], Shares] = {}
-    counts: dict[tuple[int, ...], dict[str, Shares]] = {(): first}
-    for level in range(digits_of(batch.layout)):
-        if level:
+    zero = mpc.constant([0])
+    demand = first_digit_sums["buy"].sum()
+    searches = [_Search((), dict.fromkeys(sides, zero)) for _ in range(2)]
+    prefix_quantities: dict[tuple[int, ...], Shares] = {}
+    counts: dict[tuple[int, ...], dict[str, Shares]] = {(): first_digit_sums}
+    for position in range(digits_of(batch.layout)):
+        if position:
             prefixes = sorted({entry.prefix for entry in searches})
-            active |= yield from _select_by_prefix(mpc, batch, weights, prefixes, active)
-            selected = {prefix: active[prefix] for prefix in prefixes}
-            counts = yield from _count_by_digit(mpc, batch, f"digit {level}", selected, is_buy)
+            prefix_quantities |= yield from _select_by_prefix(
+                mpc, batch, weights, prefixes, prefix_quantities
+            )
+            selected = {prefix: prefix_quantities[prefix] for prefix in prefixes}
+            counts = yield from _count_by_digit(mpc, batch, f"digit {position}", selected, is_buy)
         yield from _descend(mpc, searches, counts, demand)
     low, high = searches
-    at = [
+    at_price = [
         {side: counts[entry.prefix[:-1]][side][entry.prefix[-1]] for side in sides}
         for entry in searches
     ]
     return ClearingPoint(
-        low.prefix, high.prefix, (low.below, high.below), (at[0], at[1]), demand, active
+        low.prefix,
+        high.prefix,
+        (low.below, high.below),
+        (at_price[0], at_price[1]),
+        demand,
+        prefix_quantities,
     )
 
 
@@ -219,16 +230,16 @@ def _select_by_prefix(
     """Return each order's weighted quantity if its price begins with a prefix, else 0."""
     narrowed: dict[tuple[int, ...], Shares] = {}
     for prefix in prefixes:
-        chosen = np.zeros(RADIX, np.int64)
-        chosen[prefix[-1]] = 1
-        matches = batch.project(f"digit {len(prefix) - 1}", chosen)
+        selector = np.zeros(RADIX, np.int64)
+        selector[prefix[-1]] = 1
+        matches = batch.project(f"digit {len(prefix) - 1}", selector)
         if len(prefix) == 1:
             bound = matches.bound * max(int(weights.max(initial=0)), 1)
             narrowed[prefix] = apply_weights(matches, weights).claim(bound)
         else:
-            former = active[prefix[:-1]]
-            product = yield from sum_of_products(mpc, [former], [matches])
-            narrowed[prefix] = product.claim(former.bound)
+            parent = active[prefix[:-1]]
+            product = yield from sum_of_products(mpc, [parent], [matches])
+            narrowed[prefix] = product.claim(parent.bound)
     return narrowed
 
 
@@ -240,7 +251,7 @@ def apply_weights(x: Shares, weights: Integers) -> Shares:
 def _count_by_digit(
     mpc: Mpc, batch: BulkBatch, digit: str, active: dict[tuple[int, ...], Shares], is_buy: Mask
 ) -> Steps[dict[tuple[int, ...], dict[str, Shares]]]:
-    """Return the active quantities by prefix, side and value of the next digit."""
+    """Sum the orders with each price prefix by side and by the value of the next digit."""
     totals = {
         prefix: dict.fromkeys(("buy", "sell"), mpc.constant([0] * RADIX)) for prefix in active
     }
@@ -258,7 +269,7 @@ def _count_by_digit(
 def _sum_by_digit(
     mpc: Mpc, block: Words, active: Shares, sides: dict[str, npt.NDArray[np.intp]]
 ) -> Steps[dict[str, Shares]]:
-    """Return for each side the active quantities by the next digit: inner products only."""
+    """Sum each side's quantities by the next digit, using only inner products."""
     parts = [_sum_side(mpc, block, rows, active[rows]) for rows in sides.values()]
     return dict(zip(sides, (yield from together(*parts)), strict=True))
 
@@ -271,8 +282,8 @@ def _sum_side(
     # A one-hot vector adds up to one, so the last digit gets what the others leave.
     columns = np.ascontiguousarray(block[rows, :-1].transpose(1, 0, 2)).reshape(-1, 2)
     sums = yield from mpc.inner_each(quantities, mpc.wrap(columns, 1))
-    rest = (quantities.sum() - sums.sum()).claim(sums.bound)
-    return concatenate([sums, rest])
+    last_sum = (quantities.sum() - sums.sum()).claim(sums.bound)
+    return concatenate([sums, last_sum])
 
 
 def _descend(
@@ -282,19 +293,19 @@ def _descend(
     demand: Shares,
 ) -> Steps[None]:
     """Find the next digit of both prices with one batch of comparisons."""
-    gaps, running = [], []
-    for extra, search in enumerate(searches):
-        here = counts[search.prefix]
-        sums = {side: _cumulative(search.below[side], here[side]) for side in here}
-        running.append(sums)
-        gaps.append(sums["buy"][1:] + sums["sell"][1:] - demand.repeat(RADIX) - extra)
-    bound = max(gap.bound for gap in gaps)
-    is_short = yield from mpc.is_negative(concatenate(gaps).claim(bound))
-    digits = yield from mpc.open(is_short.sum(RADIX))
-    for search, sums, digit in zip(searches, running, digits, strict=True):
-        place = min(digit, RADIX - 1)
-        search.prefix = (*search.prefix, place)
-        search.below = {side: sums[side][place] for side in sums}
+    differences, cumulative = [], []
+    for strictness, state in enumerate(searches):
+        digit_sums = counts[state.prefix]
+        sums = {side: _cumulative(state.below[side], digit_sums[side]) for side in digit_sums}
+        cumulative.append(sums)
+        differences.append(sums["buy"][1:] + sums["sell"][1:] - demand.repeat(RADIX) - strictness)
+    bound = max(difference.bound for difference in differences)
+    is_below_demand = yield from mpc.is_negative(concatenate(differences).claim(bound))
+    digits = yield from mpc.open(is_below_demand.sum(RADIX))
+    for state, sums, digit in zip(searches, cumulative, digits, strict=True):
+        next_digit = min(digit, RADIX - 1)
+        state.prefix = (*state.prefix, next_digit)
+        state.below = {side: sums[side][next_digit] for side in sums}
 
 
 def _cumulative(below: Shares, counts: Shares) -> Shares:
@@ -307,14 +318,16 @@ def _cumulative(below: Shares, counts: Shares) -> Shares:
 
 def _open_volume(mpc: Mpc, point: ClearingPoint, rule: str) -> Steps[Cleared]:
     low, high = tick_of(point.low), tick_of(point.high)
-    last = 1 if rule == REDUCTION else 0
-    at, below = point.at[last], point.below[last]
-    above = point.demand - below["buy"] - at["buy"]
+    end_index = 1 if rule == REDUCTION else 0
+    at_price, below = point.at[end_index], point.below[end_index]
+    above = point.demand - below["buy"] - at_price["buy"]
     if rule == REDUCTION or low < high:
-        supply = below["sell"] if rule == REDUCTION else below["sell"] + at["sell"]
+        supply = below["sell"] if rule == REDUCTION else below["sell"] + at_price["sell"]
         bought, sold = yield from mpc.open(concatenate([above, supply]))
         return Cleared(rule, low, high, min(bought, sold), bought, 0, sold, 0)
-    opened = yield from mpc.open(concatenate([above, at["buy"], below["sell"], at["sell"]]))
+    opened = yield from mpc.open(
+        concatenate([above, at_price["buy"], below["sell"], at_price["sell"]])
+    )
     volume = min(opened[0] + opened[1], opened[2] + opened[3])
     return Cleared(rule, low, high, volume, *opened)
 
@@ -327,7 +340,7 @@ def tick_of(prefix: tuple[int, ...]) -> int:
     return tick
 
 
-# -- cleartext allocation and payments --- ---------------------------------------------------------
+# -- cleartext allocation and payments -------------------------------------------------------------
 
 
 def allocate(cleared: Cleared, ticks: Integers, quantities: Integers, is_buy: Mask) -> Integers:
@@ -341,63 +354,68 @@ def allocate(cleared: Cleared, ticks: Integers, quantities: Integers, is_buy: Ma
     traded = np.zeros(len(ticks), np.int64)
     if not cleared.volume:
         return traded
-    reduced = cleared.rule == REDUCTION
-    edges = (cleared.high, cleared.high) if reduced else (cleared.low, cleared.high)
-    better = np.where(is_buy, ticks > edges[0], ticks < edges[1])
-    if not reduced and cleared.low == cleared.high:
-        traded[better] = quantities[better]
-        at = ticks == cleared.low
-        for side, full in ((is_buy, cleared.bought_above), (~is_buy, cleared.sold_below)):
-            rows = np.flatnonzero(at & side)
-            traded[rows] = apportion(quantities[rows], cleared.volume - full)
+    is_reduction = cleared.rule == REDUCTION
+    limits = (cleared.high, cleared.high) if is_reduction else (cleared.low, cleared.high)
+    is_inframarginal = np.where(is_buy, ticks > limits[0], ticks < limits[1])
+    if not is_reduction and cleared.low == cleared.high:
+        traded[is_inframarginal] = quantities[is_inframarginal]
+        is_marginal = ticks == cleared.low
+        for side, served_in_full in ((is_buy, cleared.bought_above), (~is_buy, cleared.sold_below)):
+            rows = np.flatnonzero(is_marginal & side)
+            traded[rows] = apportion(quantities[rows], cleared.volume - served_in_full)
         return traded
     for side in (is_buy, ~is_buy):
-        rows = np.flatnonzero(better & side)
-        room = cleared.volume - (np.cumsum(quantities[rows]) - quantities[rows])
-        traded[rows] = np.clip(room, 0, quantities[rows])
+        rows = np.flatnonzero(is_inframarginal & side)
+        remaining = cleared.volume - (np.cumsum(quantities[rows]) - quantities[rows])
+        traded[rows] = np.clip(remaining, 0, quantities[rows])
     return traded
 
 
 def rations_of(price: Price, ticks: Integers, quantities: Integers, is_buy: Mask) -> Cleared:
     """Compute the quantities above, at and below the price from cleartext orders."""
-    edges = (price.high, price.high) if price.rule == REDUCTION else (price.low, price.high)
-    bought = int(quantities[is_buy & (ticks > edges[0])].sum())
-    sold = int(quantities[~is_buy & (ticks < edges[1])].sum())
-    at = [0, 0]
+    limits = (price.high, price.high) if price.rule == REDUCTION else (price.low, price.high)
+    bought = int(quantities[is_buy & (ticks > limits[0])].sum())
+    sold = int(quantities[~is_buy & (ticks < limits[1])].sum())
+    marginal = [0, 0]
     if price.rule != REDUCTION and price.low == price.high:
-        at = [int(quantities[side & (ticks == price.low)].sum()) for side in (is_buy, ~is_buy)]
-    cleared = Cleared(price.rule, price.low, price.high, price.volume, bought, at[0], sold, at[1])
-    invariant(
-        price.volume == min(bought + at[0], sold + at[1]), "the volume is what the orders give"
+        marginal = [
+            int(quantities[side & (ticks == price.low)].sum()) for side in (is_buy, ~is_buy)
+        ]
+    clearing = Cleared(
+        price.rule, price.low, price.high, price.volume, bought, marginal[0], sold, marginal[1]
     )
-    return cleared
+    invariant(
+        price.volume == min(bought + marginal[0], sold + marginal[1]),
+        "the volume matches the orders",
+    )
+    return clearing
 
 
 def best_welfare(ticks: Integers, quantities: Integers, is_buy: Mask) -> int:
     """Return the maximum gains from trade, in ticks times fixed-point units."""
     buys, sells = np.flatnonzero(is_buy), np.flatnonzero(~is_buy)
     orders = [buys[np.argsort(-ticks[buys])].tolist(), sells[np.argsort(ticks[sells])].tolist()]
-    left, total = quantities.tolist(), 0
-    at = [0, 0]
-    while at[0] < len(orders[0]) and at[1] < len(orders[1]):
-        buy, sell = orders[0][at[0]], orders[1][at[1]]
+    remaining, total = quantities.tolist(), 0
+    positions = [0, 0]
+    while positions[0] < len(orders[0]) and positions[1] < len(orders[1]):
+        buy, sell = orders[0][positions[0]], orders[1][positions[1]]
         if ticks[buy] < ticks[sell]:
             break
-        traded = min(left[buy], left[sell])
+        traded = min(remaining[buy], remaining[sell])
         total += traded * (int(ticks[buy]) - int(ticks[sell]))
-        left[buy] -= traded
-        left[sell] -= traded
-        at = [at[0] + (not left[buy]), at[1] + (not left[sell])]
+        remaining[buy] -= traded
+        remaining[sell] -= traded
+        positions = [positions[0] + (not remaining[buy]), positions[1] + (not remaining[sell])]
     return total
 
 
 def apportion(sizes: Integers, total: int) -> Integers:
     """Apportion a total exactly by the largest-remainder method, within each size."""
-    whole = sum(int(size) for size in sizes)
-    invariant(0 <= total <= whole, "no more is split than there is")
-    if not whole:
+    size_sum = sum(int(size) for size in sizes)
+    invariant(0 <= total <= size_sum, "the total does not exceed the sum of the sizes")
+    if not size_sum:
         return np.zeros(len(sizes), np.int64)
-    exact = [divmod(int(size) * total, whole) for size in sizes]
+    exact = [divmod(int(size) * total, size_sum) for size in sizes]
     parts = np.array([quotient for quotient, _ in exact], np.int64)
     missing = total - int(parts.sum())
     order = sorted(range(len(exact)), key=lambda k: (-exact[k][1], k))
@@ -410,23 +428,23 @@ def payments(traded: Integers, is_buy: Mask, money_per_step: Fraction) -> list[i
 
     Parameters
     ----------
-    traded : (order,), steps
+    traded : (order,), fixed-point units
         The traded quantity of each order.
     is_buy : (order,)
         The side of each order.
     money_per_step : micro-units
-        The uniform price.
+        The uniform price per fixed-point unit.
     """
-    above, below = money_per_step.numerator, money_per_step.denominator
-    owed = [divmod(quantity * above, below) for quantity in traded.tolist()]
+    numerator, denominator = money_per_step.numerator, money_per_step.denominator
+    quotients = [divmod(quantity * numerator, denominator) for quantity in traded.tolist()]
     total = int(int(traded[is_buy].sum()) * money_per_step)
-    out = [0] * len(owed)
+    amounts = [0] * len(quotients)
     for side, sign in ((is_buy, 1), (~is_buy, -1)):
         rows = np.flatnonzero(side).tolist()
-        missing = total - sum(owed[k][0] for k in rows)
+        missing = total - sum(quotients[k][0] for k in rows)
         for k in rows:
-            out[k] = sign * owed[k][0]
-        for k in sorted(rows, key=lambda k: (-owed[k][1], k))[:missing]:
-            out[k] += sign
-    invariant(sum(out) == 0, "payments add up to zero")
-    return out
+            amounts[k] = sign * quotients[k][0]
+        for k in sorted(rows, key=lambda k: (-quotients[k][1], k))[:missing]:
+            amounts[k] += sign
+    invariant(sum(amounts) == 0, "payments add up to zero")
+    return amounts

@@ -2,6 +2,9 @@
 
 It is computed in cleartext from the cumulative supply and demand curves, without clearing the round
 again for each seller.
+
+The reference price is the median of the sellers' prices, and a *tick* is a price as a multiple of
+the price resolution.
 """
 
 from bisect import bisect_left
@@ -29,12 +32,12 @@ class Curves:
 
     def __init__(self, ticks: Integers, quantities: Integers, is_buy: Mask, rule: str) -> None:
         self._ticks, self._quantities, self._rule = ticks, quantities, rule
-        self._prices, places = np.unique(ticks, return_inverse=True)
+        self._prices, price_indices = np.unique(ticks, return_inverse=True)
         sides = []
         for side in (is_buy, ~is_buy):
-            at = np.zeros(len(self._prices) + 1, np.int64)
-            np.add.at(at, places[side] + 1, quantities[side])
-            sides.append(np.cumsum(at))
+            by_price = np.zeros(len(self._prices) + 1, np.int64)
+            np.add.at(by_price, price_indices[side] + 1, quantities[side])
+            sides.append(np.cumsum(by_price))
         self._bought, self._sold = sides
 
     def price_if(self, rows: Integers, asked_tick: Fraction) -> Fraction | None:
@@ -42,32 +45,32 @@ class Curves:
 
         The result is None if nobody would trade.
         """
-        own_ticks, sizes = self._ticks[rows], self._quantities[rows]
-        moved, demand = int(sizes.sum()), int(self._bought[-1])
+        seller_ticks, sizes = self._ticks[rows], self._quantities[rows]
+        seller_quantity, demand = int(sizes.sum()), int(self._bought[-1])
 
         def up_to(sums: Integers, tick: int) -> int:
             return int(sums[np.searchsorted(self._prices, tick, side="right")])
 
         def supply(tick: int, *, has_moved: bool) -> int:
-            rest = up_to(self._sold, tick) - int(sizes[own_ticks <= tick].sum())
-            return rest + moved * has_moved
+            other_supply = up_to(self._sold, tick) - int(sizes[seller_ticks <= tick].sum())
+            return other_supply + seller_quantity * has_moved
 
         def merged(price: Fraction | int) -> int:
             tick = floor(price)
             return up_to(self._bought, tick) + supply(tick, has_moved=asked_tick <= price)
 
-        edges = []
-        for needed in (demand, demand + 1):
-            place = bisect_left(self._prices, needed, key=lambda tick: merged(int(tick)))
-            reached = [Fraction(int(tick)) for tick in self._prices[place : place + 1]]
-            edges.append(
+        price_range = []
+        for target in (demand, demand + 1):
+            index = bisect_left(self._prices, target, key=lambda tick: merged(int(tick)))
+            reached = [Fraction(int(tick)) for tick in self._prices[index : index + 1]]
+            price_range.append(
                 min(
                     [asked_tick, *reached]
-                    if merged(asked_tick) >= needed
+                    if merged(asked_tick) >= target
                     else reached or [asked_tick]
                 )
             )
-        low, high = edges
+        low, high = price_range
         if self._rule == REDUCTION:
             sold = supply(ceil(high) - 1, has_moved=asked_tick < high)
             return high if min(demand - up_to(self._bought, floor(high)), sold) > 0 else None

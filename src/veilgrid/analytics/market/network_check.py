@@ -1,4 +1,8 @@
-"""Check cleared trades by AC power flow, and clear again by zone if a limit is violated."""
+"""Check cleared trades by AC power flow, and clear again by zone if a limit is violated.
+
+A *cut* is a bus at which a zone is split off the feeder. Trades are *withheld* (cancelled) if they
+cause a violation that no cut removes.
+"""
 
 from dataclasses import replace
 from fractions import Fraction
@@ -31,44 +35,46 @@ def clear_on_network(
         A bus or the interval does not exist.
     """
     buses = _bus_indices(orders, day, interval)
-    grid, effective_rule = quantise_orders(orders), resolve_rule(orders.book, rule)
+    quantised, effective_rule = quantise_orders(orders), resolve_rule(orders.book, rule)
     cuts: list[int] = []
-    whole: MarketRound | None = None
-    before = _run_power_flow(day, interval, np.zeros(len(buses)), buses)
+    unsplit_round: MarketRound | None = None
+    base_case = _run_power_flow(day, interval, np.zeros(len(buses)), buses)
     while True:
         zones = zones_of(day.network.tree, cuts)
-        rounds = _clear_zones(orders, grid, zones[buses], effective_rule, seed, whole)
-        whole = whole or rounds[0]
-        traded = sum(done.traded for done in rounds.values())
+        rounds = _clear_zones(orders, quantised, zones[buses], effective_rule, seed, unsplit_round)
+        unsplit_round = unsplit_round or rounds[0]
+        traded = sum(outcome.traded for outcome in rounds.values())
         signed = np.where(orders.book.is_buy, 1.0, -1.0) * np.asarray(traded, np.float64)
-        part = 1 if (orders.weights == WEIGHT_STEPS).all() else WEIGHT_STEPS
-        check = _run_power_flow(day, interval, signed * float(grid.step) / part, buses)
+        weight_scale = 1 if (orders.weights == WEIGHT_STEPS).all() else WEIGHT_STEPS
+        check = _run_power_flow(day, interval, signed * float(quantised.step) / weight_scale, buses)
         cut = None if check.passed else next_cut(day.network, check.findings, cuts)
-        if check.passed or not before.passed or cut is None or len(cuts) >= CUTS_MAX:
+        if check.passed or not base_case.passed or cut is None or len(cuts) >= CUTS_MAX:
             break
         cuts.append(cut)
-    withheld = not check.passed and before.passed
-    rounds[min(rounds)] = replace(rounds[min(rounds)], kinds=whole.kinds, draw=whole.draw)
+    withheld = not check.passed and base_case.passed
+    rounds[min(rounds)] = replace(
+        rounds[min(rounds)], kinds=unsplit_round.kinds, draw=unsplit_round.draw
+    )
     report = _report(
-        orders, grid, rounds, effective_rule, check, day.network, cuts, before, withheld
+        orders, quantised, rounds, effective_rule, check, day.network, cuts, base_case, withheld
     )
     report["network"]["start"] = day.horizon.local_time(interval).isoformat()
     return report
 
 
 def _bus_indices(orders: Orders, day: Scenario, interval: int) -> Integers:
-    known = {str(bus.name): place for place, bus in enumerate(day.network.buses)}
+    indices = {str(bus.name): index for index, bus in enumerate(day.network.buses)}
     findings = [
         Finding("BIDS column bus", f"{bus!r} is not a bus of the scenario")
         for bus in sorted(set(orders.buses))
-        if bus not in known
+        if bus not in indices
     ]
     count = day.horizon.interval_count
     if not 0 <= interval < count:
         findings.append(Finding("--interval", f"found {interval}, expected 0..{count - 1}"))
     if findings:
         raise InputError(findings)
-    return np.array([known[bus] for bus in orders.buses], np.int64)
+    return np.array([indices[bus] for bus in orders.buses], np.int64)
 
 
 def _run_power_flow(
@@ -94,14 +100,14 @@ def _clear_zones(
     Flags and caps are those of the whole market, from its first clearing.
     """
     by_zone = {}
-    part = 1 if (orders.weights == WEIGHT_STEPS).all() else orders.weights
-    counted = grid.quantities
+    weights = 1 if (orders.weights == WEIGHT_STEPS).all() else orders.weights
+    capped = grid.quantities
     if whole is not None:
-        counted = whole.effective // np.maximum(part, 1)
+        capped = whole.effective // np.maximum(weights, 1)
     for zone in sorted(set(zones.tolist())):
         rows = np.flatnonzero(zones == zone)
-        book = _select_orders(grid.book, rows, counted[rows])
-        zone_orders = replace(grid, ticks=grid.ticks[rows], quantities=counted[rows], book=book)
+        book = _select_orders(grid.book, rows, capped[rows])
+        zone_orders = replace(grid, ticks=grid.ticks[rows], quantities=capped[rows], book=book)
         empty = np.zeros(len(zones), np.int64)
         outcome = MarketRound(Cleared(rule, 0, 0, 0, 0, 0, 0, 0), empty, empty, {})
         if zone_orders.quantities.sum():
@@ -110,7 +116,7 @@ def _clear_zones(
             )
             traded, effective = empty.copy(), empty.copy()
             traded[rows], effective[rows] = cleared.traded, cleared.effective
-            rejected = {str(rows[int(name)]): why for name, why in cleared.rejected.items()}
+            rejected = {str(rows[int(name)]): reason for name, reason in cleared.rejected.items()}
             outcome = replace(
                 cleared, traded=traded, effective=effective, rejected=rejected, opened=None
             )
@@ -142,23 +148,29 @@ def _report(
     before: ElectricalCheck,
     withheld: bool,
 ) -> dict[str, Any]:
-    parts = [report_of(orders, grid, done, rule) for done in rounds.values()]
-    volume = sum(part["volume"] for part in parts)
+    zone_reports = [report_of(orders, grid, outcome, rule) for outcome in rounds.values()]
+    volume = sum(zone_report["volume"] for zone_report in zone_reports)
     names = ["rest", *(str(network.buses[cut].name) for cut in cuts)]
-    price = sum(part["price"] * part["volume"] for part in parts if part["volume"])
+    price = sum(
+        zone_report["price"] * zone_report["volume"]
+        for zone_report in zone_reports
+        if zone_report["volume"]
+    )
     report = {
-        **parts[0],
+        **zone_reports[0],
         "price": price / volume if volume else None,
         "volume": volume,
-        "welfare": sum(part["welfare"] for part in parts),
-        "welfare_optimum": sum(part["welfare_optimum"] for part in parts),
-        "trades": [trade for part in parts for trade in part["trades"]],
-        "surplus": float(sum(Fraction(str(part["surplus"])) for part in parts)),
-        "seconds": sum(part["seconds"] for part in parts),
-        "bytes": sum(part["bytes"] for part in parts),
+        "welfare": sum(zone_report["welfare"] for zone_report in zone_reports),
+        "welfare_optimum": sum(zone_report["welfare_optimum"] for zone_report in zone_reports),
+        "trades": [trade for zone_report in zone_reports for trade in zone_report["trades"]],
+        "surplus": float(
+            sum(Fraction(str(zone_report["surplus"])) for zone_report in zone_reports)
+        ),
+        "seconds": sum(zone_report["seconds"] for zone_report in zone_reports),
+        "bytes": sum(zone_report["bytes"] for zone_report in zone_reports),
         "zones": [
-            {"zone": names[zone], "price": part["price"], "volume": part["volume"]}
-            for zone, part in zip(rounds, parts, strict=True)
+            {"zone": names[zone], "price": zone_report["price"], "volume": zone_report["volume"]}
+            for zone, zone_report in zip(rounds, zone_reports, strict=True)
         ],
         "network": {
             "passed": check.passed,

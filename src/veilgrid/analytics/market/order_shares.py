@@ -2,6 +2,9 @@
 
 A large batch is :class:`~veilgrid.mpc.inputs.batch.Blockwise`: each pass over it recomputes the
 shares from the submitted messages. That costs time, but a party stores only the part it works on.
+
+A *part* is a named slice of an order's input vector, such as its quantity or one digit of its
+price.
 """
 
 from collections.abc import Iterator, Mapping, Sequence
@@ -109,8 +112,8 @@ def select_orders(batch: BulkBatch, rows: Integers) -> BulkBatch:
     positions = _positions(batch, rows)
     shares = np.zeros((len(rows), *batch.data.shape[1:]), np.uint64)
     for block_rows, block in batch.data.blocks():
-        at = positions[block_rows]
-        shares[at[at >= 0]] = block[at >= 0]
+        block_positions = positions[block_rows]
+        shares[block_positions[block_positions >= 0]] = block[block_positions >= 0]
     return batch.of(rows, shares)
 
 
@@ -126,8 +129,8 @@ def replace_part(batch: BulkBatch, name: str, rows: Integers, shares: Words) -> 
 
     def blocks() -> Iterator[tuple[Integers, Words]]:
         for block_rows, block in source.blocks():
-            at = positions[block_rows]
-            block[at >= 0, columns] = shares[at[at >= 0]]
+            block_positions = positions[block_rows]
+            block[block_positions >= 0, columns] = shares[block_positions[block_positions >= 0]]
             yield block_rows, block
 
     # An excluded order in `rows` has a sharing of zero, which must be read like any other.

@@ -1,4 +1,8 @@
-"""Market orders and their quantisation to public price ticks and fixed-point quantities."""
+"""Market orders and their quantisation to public price ticks and fixed-point quantities.
+
+A *tick* is a price as a multiple of the price resolution. *Caps* limit the quantities of oversized
+orders.
+"""
 
 from dataclasses import dataclass, replace
 from decimal import Decimal
@@ -20,6 +24,7 @@ ROOM: Final = 16
 ORDERS_AT_FULL_RESOLUTION: Final = 256
 """Number of orders above which the resolution is reduced to keep sums comparable."""
 WEIGHT_STEPS: Final = 1000
+"""The integer that represents a weight of one."""
 DECIMALS_MAX: Final = 9
 STEP_DECIMALS: Final = 6
 
@@ -44,8 +49,10 @@ class Orders:
 def decimals_of(values: list[Fraction], room: int) -> int:
     """Return the number of decimals that distinguishes all values, within ``room`` ticks."""
     decimals = 0
-    parts = {value.denominator for value in values}
-    while decimals < DECIMALS_MAX and any(10**decimals % part for part in parts):
+    denominators = {value.denominator for value in values}
+    while decimals < DECIMALS_MAX and any(
+        10**decimals % denominator for denominator in denominators
+    ):
         decimals += 1
     while values and (max(values) - min(values)) * Fraction(10) ** decimals >= room - 1:
         decimals -= 1
@@ -84,23 +91,33 @@ def quantise_orders(orders: Orders) -> QuantisedOrders:
     """Quantise the orders, rounding buyers' limits down and sellers' limits up."""
     prices, book = orders.exact_prices, orders.book
     tick = 1 / Fraction(10) ** decimals_of(prices, TICKS_MAX)
-    above, below = tick.numerator, tick.denominator
-    floors = [price.numerator * below // (price.denominator * above) for price in prices]
+    tick_numerator, tick_denominator = tick.numerator, tick.denominator
+    floors = [
+        price.numerator * tick_denominator // (price.denominator * tick_numerator)
+        for price in prices
+    ]
     first = min(floors, default=0)
     lowest = first * tick
     # Limits of buyers are rounded down, and those of sellers up.
     ticks = [
-        (floor if buys else -(-price.numerator * below // (price.denominator * above))) - first
+        (
+            floor
+            if buys
+            else -(-price.numerator * tick_denominator // (price.denominator * tick_numerator))
+        )
+        - first
         for floor, price, buys in zip(floors, prices, book.is_buy.tolist(), strict=True)
     ]
-    step, bound = _step_and_bound(book)
-    steps = [
-        min(int(Decimal(repr(size)) * step.denominator) // step.numerator, bound)
+    unit, bound = _step_and_bound(book)
+    fixed_point = [
+        min(int(Decimal(repr(size)) * unit.denominator) // unit.numerator, bound)
         for size in book.quantities.tolist()
     ]
-    quantities = np.array(steps, np.int64)
-    placed = replace(book, steps=quantities, step=float(step))
-    return QuantisedOrders(lowest, tick, step, np.array(ticks, np.int64), quantities, placed)
+    quantities = np.array(fixed_point, np.int64)
+    quantised_book = replace(book, steps=quantities, step=float(unit))
+    return QuantisedOrders(
+        lowest, tick, unit, np.array(ticks, np.int64), quantities, quantised_book
+    )
 
 
 def _step_and_bound(book: OrderBook) -> tuple[Fraction, int]:
@@ -109,17 +126,17 @@ def _step_and_bound(book: OrderBook) -> tuple[Fraction, int]:
     The bound follows the largest quantity after caps, with ample headroom, so a spoofed order
     neither coarsens the resolution nor distorts the typical size.
     """
-    largest, most = float(book.quantities.max(initial=0.0)), np.inf
-    while largest < most:
-        most = largest
-        sizes = np.minimum(book.quantities, most)
-        tried = replace(book, quantities=sizes, step=max(STEP, most / 2**50))
-        largest = ROOM * float(cap_quantities(tried).max(initial=0.0))
-    crowd = Fraction(
+    largest, limit = float(book.quantities.max(initial=0.0)), np.inf
+    while largest < limit:
+        limit = largest
+        sizes = np.minimum(book.quantities, limit)
+        clipped_book = replace(book, quantities=sizes, step=max(STEP, limit / 2**50))
+        largest = ROOM * float(cap_quantities(clipped_book).max(initial=0.0))
+    size_factor = Fraction(
         max(len(book.quantities), ORDERS_AT_FULL_RESOLUTION), ORDERS_AT_FULL_RESOLUTION
     )
     decimals = STEP_DECIMALS
-    while Fraction(str(most)) * crowd * Fraction(10) ** decimals >= STEPS_MAX:
+    while Fraction(str(limit)) * size_factor * Fraction(10) ** decimals >= STEPS_MAX:
         decimals -= 1
-    bits = max(int(Fraction(str(most)) * Fraction(10) ** decimals).bit_length(), 1)
+    bits = max(int(Fraction(str(limit)) * Fraction(10) ** decimals).bit_length(), 1)
     return 1 / Fraction(10) ** decimals, 2**bits - 1

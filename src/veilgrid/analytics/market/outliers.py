@@ -1,8 +1,12 @@
-"""Size classes and lookup tables for detecting oversized market orders [figures 6.7].
+"""Threshold tables that define when a participant's total quantity is too large [figures 6.7].
 
-A participant's size is quantised to quarter octaves relative to the mean of its side. The median
-class and the median absolute deviation are estimated from a sample, so the number of comparisons
-does not grow with the market. All arithmetic is in integers, so shares and cleartext agree.
+This module only holds the thresholds and their statistics. The rules that raise flags are in
+``flag_orders_mpc.py`` and ``flag_orders_cleartext.py``, which both use these tables.
+
+A participant's size is quantised to classes a quarter of an octave wide, relative to the mean of
+its side (buyers or sellers). The median class and the median absolute deviation are estimated from
+a sample, so the number of comparisons does not grow with the market. All arithmetic is in integers,
+so shares and cleartext agree.
 """
 
 from collections.abc import Sequence
@@ -19,18 +23,21 @@ from veilgrid.mpc.prss import Stream
 
 SCALE_BITS: Final = 16
 CLASSES: Final = 68
-"""Edges of classes, from 2**-12 to 2**4.75 of the mean."""
+"""The number of class edges, which range from 2**-12 to 2**4.75 times the mean."""
 
 DEVIATIONS: Final = 12
+"""The largest median absolute deviation that is distinguished, in classes."""
 SIDE_MIN: Final = 4
 """The number of participants on a side from which outliers are detected."""
 
 SAMPLE: Final = 64
 INFLUENCE: Final = 0.02
-"""Largest share of a side that one participant may have without proof; more in small markets."""
+"""The largest share of a side that is never an outlier; it is larger in small markets."""
 
 INFLUENCE_COUNT: Final = 3
+"""In a small market, that share is this multiple of the mean share."""
 USUAL_MULTIPLE: Final = 2.0
+"""An outlier is capped at this multiple of the median size."""
 OUTLIER_SCORE: Final = 3.5
 _SIGMA: Final = 1.4826
 _LOG_SPREAD_MIN: Final = 0.25
@@ -58,39 +65,42 @@ def edge(place: float) -> int:
 @cache
 def edges() -> tuple[int, ...]:
     """Return the lower edges of classes 1 and up."""
-    return tuple(edge(place) for place in range(CLASSES))
+    return tuple(edge(class_index) for class_index in range(CLASSES))
 
 
 def _score_classes(deviation: int) -> int:
-    spread = max(_SIGMA * deviation * _STEP, _LOG_SPREAD_MIN)
-    return ceil(OUTLIER_SCORE * spread / _STEP)
+    """Return how many classes above the median an outlier begins, given the deviation."""
+    log_sd = max(_SIGMA * deviation * _STEP, _LOG_SPREAD_MIN)
+    return ceil(OUTLIER_SCORE * log_sd / _STEP)
 
 
 def _influence(count: int) -> int:
-    """Return the share one participant may have, in means of the side."""
-    above, below = influence_of(count)
-    return (above * count << SCALE_BITS) // below
+    """Return the share one participant may have, as a scaled multiple of the mean."""
+    numerator, denominator = influence_of(count)
+    return (numerator * count << SCALE_BITS) // denominator
 
 
 @cache
 def limit_table(count: int) -> tuple[tuple[int, ...], ...]:
-    """Return the outlier threshold in side means, by median class and deviation."""
-    least = _influence(count)
+    """Return outlier thresholds as scaled multiples of the mean, by median class and deviation."""
+    threshold_min = _influence(count)
     return tuple(
         tuple(
-            max(edge(min(middle + _score_classes(away), _EDGE_LAST)), least)
-            for away in range(DEVIATIONS + 1)
+            max(edge(min(median_class + _score_classes(deviation), _EDGE_LAST)), threshold_min)
+            for deviation in range(DEVIATIONS + 1)
         )
-        for middle in range(CLASSES + 1)
+        for median_class in range(CLASSES + 1)
     )
 
 
 @cache
 def cap_table(count: int) -> tuple[int, ...]:
-    """Return an outlier's cap in side means, by median class."""
-    most = _influence(count)
-    typical = (round(USUAL_MULTIPLE * edge(middle - 0.5)) for middle in range(CLASSES + 1))
-    return tuple(min(value, most) for value in typical)
+    """Return an outlier's cap as a scaled multiple of the mean, by median class."""
+    cap_max = _influence(count)
+    typical = (
+        round(USUAL_MULTIPLE * edge(median_class - 0.5)) for median_class in range(CLASSES + 1)
+    )
+    return tuple(min(value, cap_max) for value in typical)
 
 
 def rounding(count: int) -> tuple[int, int]:
@@ -146,9 +156,9 @@ class SizeProfile:
 def compute_profile(sizes: Sequence[int], draw: int, side: int) -> SizeProfile:
     """Compute the size profile of a side in cleartext."""
     count, total = len(sizes), sum(sizes)
-    chosen = [sizes[int(k)] * count << SCALE_BITS for k in sample_participants(count, draw, side)]
-    classes = sorted(sum(size >= total * value for value in edges()) for size in chosen)
+    sampled = [sizes[int(k)] * count << SCALE_BITS for k in sample_participants(count, draw, side)]
+    classes = sorted(sum(size >= total * value for value in edges()) for size in sampled)
     half = (len(classes) + 1) // 2
-    middle = classes[half - 1]
-    deviation = sorted(abs(value - middle) for value in classes)[half - 1]
-    return SizeProfile(middle, min(deviation, DEVIATIONS), count, total)
+    median_class = classes[half - 1]
+    deviation = sorted(abs(value - median_class) for value in classes)[half - 1]
+    return SizeProfile(median_class, min(deviation, DEVIATIONS), count, total)

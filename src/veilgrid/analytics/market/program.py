@@ -3,6 +3,10 @@
 The price, the volume and the flags are revealed to everybody. Each order's traded quantity is
 revealed only to its owner. :class:`OrderBookRound` clears a table of orders with public sides, and
 :class:`TwoSidedRound` the orders of the committee service's sources, whose sides are secret.
+
+A *round* is one clearing of the market. A *flag* marks a participant as suspected of manipulation,
+and a *cap* limits an oversized order. A *layout* defines the named parts of a client's input vector
+and the constraints that the parties check on shares.
 """
 
 from collections.abc import Callable
@@ -80,18 +84,18 @@ def trade(
     """
     screening = yield from screen_orders(mpc, batch, groups)
     allocation = yield from start_allocation(mpc, screening.batch, groups.is_buy, weights, rule)
-    awards, marks = yield from together(
+    allocations, flag_bits = yield from together(
         allocation.rest,
         screen_outcome(mpc, groups, screening.totals, allocation.volume, allocation.willing, unit),
     )
     opened, padded = yield from open_padded(
-        mpc, batch, awards, concatenate([allocation.volume, marks])
+        mpc, batch, allocations, concatenate([allocation.volume, flag_bits])
     )
-    kinds = dict(screening.kinds)
+    flags = dict(screening.kinds)
     if opened[0]:  # Without any trade, nobody could have gained.
-        for owner, more in decode_flags(groups, opened[1:]).items():
-            kinds[owner] = (*kinds.get(owner, ()), *more)
-    return RoundOutput(allocation.price(opened[0]), kinds, screening.draw, padded)
+        for owner, outcome_flags in decode_flags(groups, opened[1:]).items():
+            flags[owner] = (*flags.get(owner, ()), *outcome_flags)
+    return RoundOutput(allocation.price(opened[0]), flags, screening.draw, padded)
 
 
 def _trade_unscreened(
@@ -101,7 +105,7 @@ def _trade_unscreened(
     weights: Integers,
     rule: str,
     recipients: BulkBatch,
-    per_recipient: Callable[[Shares], Shares] = lambda awards: awards,
+    per_recipient: Callable[[Shares], Shares] = lambda allocations: allocations,
 ) -> Steps[RoundOutput]:
     """Clear the market without flags or caps.
 
@@ -175,7 +179,7 @@ class TwoSidedRound:
             np.ones(2 * count, np.int64),
             self.rule,
             batch,
-            lambda awards: (awards[0::2] - awards[1::2])[np.argsort(order)],
+            lambda allocations: (allocations[0::2] - allocations[1::2])[np.argsort(order)],
         )
         return {
             "flags": batch.flags,

@@ -2,6 +2,10 @@
 
 A source's side is as secret as its price, because it always sends a buy order and a sell order, of
 which one may be empty. Its trade is revealed under a one-time pad that only it knows [mpc 7.9].
+
+A *source* is a participant that submits orders, and a *round* is one clearing. A *layout* defines
+the named parts of a client's input vector and the constraints that the parties check on shares. The
+JSON key ``awards`` holds the padded allocations.
 """
 
 from collections.abc import Mapping, Sequence
@@ -91,13 +95,13 @@ class MarketQuery:
         self.remarks: list[str] = []
 
     def usual(self, row: int) -> float:  # noqa: ARG002 - the same for all
-        """Return the value by which a source divides its reading."""
+        """Return 1: orders are not divided by a typical value."""
         return 1.0
 
     def form(self, row: int) -> OrderForm:
         """Return the encoding of a source's orders."""
-        parts = self.layout.of_rows(np.array([row])).parts
-        numbers = {part.name: part for part in parts if isinstance(part, Number)}
+        layout_parts = self.layout.of_rows(np.array([row])).parts
+        numbers = {part.name: part for part in layout_parts if isinstance(part, Number)}
         buy, sell, price = (
             tuple(numbers[name].weights()[0].tolist())
             for name in ("buy quantity", "sell quantity", "buy price")
@@ -128,7 +132,7 @@ class MarketQuery:
             self._prices.at(Fraction(tick)) if volume else None
             for tick in (first, last, clearing.price)
         )
-        awards = {
+        allocations = {
             self._names[row]: padded[_WIDTH * row : _WIDTH * (row + 1)].hex()
             for row in result["counted"]
         }
@@ -139,16 +143,16 @@ class MarketQuery:
             "price_low": low,
             "price_high": high,
             "rule": self.rule,
-            "accepted": len(awards),
-            "awards": awards,
+            "accepted": len(allocations),
+            "awards": allocations,
         }
 
 
 def _scale_of(largest: float, count: int) -> float:
     """Return the largest fixed-point scale at which sums of orders can be compared."""
-    crowd = max(2 * count, ORDERS_AT_FULL_RESOLUTION) / ORDERS_AT_FULL_RESOLUTION
+    size_factor = max(2 * count, ORDERS_AT_FULL_RESOLUTION) / ORDERS_AT_FULL_RESOLUTION
     decimals = STEP_DECIMALS
-    while largest * crowd * 10.0**decimals >= STEPS_MAX:
+    while largest * size_factor * 10.0**decimals >= STEPS_MAX:
         decimals -= 1
     return 10.0**decimals
 
@@ -162,17 +166,17 @@ def _layout_of(largest: Integers, digits: int, price_count: int) -> Layout:
     parts: list[Number | OneHot | Scaled] = []
     equations = []
     for column, side in enumerate(SIDES):
-        quantity, place, price = f"{side} quantity", f"{side} {PLACE}", f"{side} price"
-        further = [f"{side} digit {k}" for k in range(1, digits)]
+        quantity, first_digit, price = f"{side} quantity", f"{side} {PLACE}", f"{side} price"
+        later_digits = [f"{side} digit {k}" for k in range(1, digits)]
         parts += [
             Number(quantity, 0, largest[:, column], bits),
-            OneHot(place, RADIX),
-            Scaled(f"{side} digit 0", place, quantity),
-            *(OneHot(name, RADIX) for name in further),
+            OneHot(first_digit, RADIX),
+            Scaled(f"{side} digit 0", first_digit, quantity),
+            *(OneHot(name, RADIX) for name in later_digits),
             Number(price, 0, price_count - 1),
         ]
-        worth = [RADIX ** (digits - 1 - k) for k in range(digits)]
-        steps = zip([place, *further], worth, strict=True)
-        written = [(name, -unit * np.arange(RADIX)) for name, unit in steps]
-        equations.append(Equal(((price, 1), *written)))
+        place_values = [RADIX ** (digits - 1 - k) for k in range(digits)]
+        digit_values = zip([first_digit, *later_digits], place_values, strict=True)
+        digit_terms = [(name, -unit * np.arange(RADIX)) for name, unit in digit_values]
+        equations.append(Equal(((price, 1), *digit_terms)))
     return Layout(tuple(parts), tuple(equations))

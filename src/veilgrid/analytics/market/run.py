@@ -1,4 +1,9 @@
-"""Clear one market round on a local committee and build its JSON object."""
+"""Clear one market round on a local committee and build its JSON object.
+
+A *round* is one clearing of the market, and a *tick* is a price as a multiple of the price
+resolution. A *flag* marks a participant as suspected of manipulation, and a *cap* limits an
+oversized order.
+"""
 
 import gc
 from dataclasses import dataclass
@@ -88,9 +93,9 @@ def clear_orders(
 
     If ``screens`` is false, no flags or caps are computed and the quantities count in full.
     """
-    scaled = _multipliers(weights)
+    multipliers = _multipliers(weights)
     if plain:
-        return _clear_in_cleartext(grid, is_buy, scaled, rule)
+        return _clear_in_cleartext(grid, is_buy, multipliers, rule)
     digits = digit_count(int(grid.ticks.max(initial=0)) + 1)
     bits = max(int(grid.quantities.max(initial=0)).bit_length(), 1)
     layout = layout_of(2**bits - 1, digits)
@@ -98,9 +103,9 @@ def clear_orders(
     round_ = OrderBookRound(
         layout=layout,
         groups=grid.book.groups,
-        weights=scaled,
+        weights=multipliers,
         rule=rule,
-        unit=1 if scaled is not weights else WEIGHT_STEPS,
+        unit=1 if multipliers is not weights else WEIGHT_STEPS,
         screens=screens,
     )
 
@@ -110,29 +115,29 @@ def clear_orders(
     run = bulk_round(b"market", layout, names, inputs, round_.evaluate, seed=seed, told=progress)
     if len(names) > CHUNK:
         gc.collect()  # The parties form reference cycles, which hold all submitted messages.
-    first: RoundOutput = run.told[0]
-    counted = cap_fixed_point(grid.book, first.draw) if screens else grid.quantities.copy()
+    output: RoundOutput = run.told[0]
+    capped = cap_fixed_point(grid.book, output.draw) if screens else grid.quantities.copy()
     for name in run.flags:
-        counted[int(name)] = 0
-    effective = counted * scaled
+        capped[int(name)] = 0
+    effective = capped * multipliers
     padded = [entry.padded for entry in run.told]
-    owned = read_each(padded, run.pads, run.degree)
-    opened = np.array([steps_of(entry) for entry in owned], np.int64)
-    cleared = rations_of(first.price, grid.ticks, effective, is_buy)
-    traded = allocate(cleared, grid.ticks, effective, is_buy)
+    scaled_allocations = read_each(padded, run.pads, run.degree)
+    opened = np.array([steps_of(entry) for entry in scaled_allocations], np.int64)
+    clearing = rations_of(output.price, grid.ticks, effective, is_buy)
+    traded = allocate(clearing, grid.ticks, effective, is_buy)
     invariant(
         bool((np.abs(traded - opened) <= 1 + effective // UNIT).all()),
-        "each owner opened what the file says it trades, to a step",
+        "each opened allocation matches the cleartext one up to rounding",
     )
     return MarketRound(
-        cleared,
+        clearing,
         traded,
         effective,
         run.flags,
         run.seconds,
         run.octets,
-        first.kinds if screens else None,
-        first.draw,
+        output.kinds if screens else None,
+        output.draw,
         opened,
     )
 
@@ -140,14 +145,14 @@ def clear_orders(
 def _clear_in_cleartext(
     grid: QuantisedOrders, is_buy: Mask, scaled: Integers, rule: str
 ) -> MarketRound:
-    counted = cap_fixed_point(grid.book)
+    capped = cap_fixed_point(grid.book)
     digits = digit_count(int(grid.ticks.max(initial=0)) + 1)
-    layout = layout_of(2 ** max(int(counted.max(initial=0)).bit_length(), 1) - 1, digits)
+    layout = layout_of(2 ** max(int(capped.max(initial=0)).bit_length(), 1) - 1, digits)
     mpc = Plain()
-    batch = plain_batch(mpc, layout, encode(layout, grid.ticks, counted))
-    cleared: Any = mpc.run(clear(mpc, batch, is_buy, scaled, rule))
-    effective = counted * scaled
-    return MarketRound(cleared, allocate(cleared, grid.ticks, effective, is_buy), effective, {})
+    batch = plain_batch(mpc, layout, encode(layout, grid.ticks, capped))
+    clearing: Any = mpc.run(clear(mpc, batch, is_buy, scaled, rule))
+    effective = capped * scaled
+    return MarketRound(clearing, allocate(clearing, grid.ticks, effective, is_buy), effective, {})
 
 
 def resolve_rule(book: OrderBook, rule: str) -> str:
@@ -175,16 +180,16 @@ def clear_round(
     progress: ProgressCallback = no_progress,
 ) -> dict[str, Any]:
     """Clear one round and return the JSON object of ``veilgrid market``."""
-    book, grid = orders.book, quantise_orders(orders)
+    book, quantised = orders.book, quantise_orders(orders)
     effective_rule = resolve_rule(book, rule)
-    if grid.quantities.sum() == 0:
-        empty = np.zeros(len(grid.ticks), np.int64)
+    if quantised.quantities.sum() == 0:
+        empty = np.zeros(len(quantised.ticks), np.int64)
         outcome = MarketRound(_empty_clearing(effective_rule), empty, empty, {})
     else:
         outcome = clear_orders(
-            grid, book.is_buy, orders.weights, effective_rule, seed, progress=progress
+            quantised, book.is_buy, orders.weights, effective_rule, seed, progress=progress
         )
-    return report_of(orders, grid, outcome, effective_rule)
+    return report_of(orders, quantised, outcome, effective_rule)
 
 
 def report_of(
@@ -192,37 +197,44 @@ def report_of(
 ) -> dict[str, Any]:
     """Build the JSON object of a round from the cleartext orders and the outcome."""
     book = orders.book
-    part = 1 if (orders.weights == WEIGHT_STEPS).all() else WEIGHT_STEPS
-    step = grid.step / part
-    volume = float(outcome.cleared.volume * step)
-    exact = grid.price(outcome.cleared.price) if outcome.cleared.volume else None
-    price = None if exact is None else float(exact)
-    money = payments(outcome.traded, book.is_buy, (exact or Fraction(0)) * step * 10**6)
+    weight_scale = 1 if (orders.weights == WEIGHT_STEPS).all() else WEIGHT_STEPS
+    unit = grid.step / weight_scale
+    volume = float(outcome.cleared.volume * unit)
+    exact_price = grid.price(outcome.cleared.price) if outcome.cleared.volume else None
+    price = None if exact_price is None else float(exact_price)
+    amounts = payments(outcome.traded, book.is_buy, (exact_price or Fraction(0)) * unit * 10**6)
     signs = np.where(book.is_buy, 1, -1)
-    worth: dict[int, int] = {}  # By denominator, so that most orders cost no fraction.
+    numerators: dict[int, int] = {}  # By denominator, to avoid slow Fraction arithmetic.
     for sign, limit, traded in zip(
         signs.tolist(), orders.exact_prices, outcome.traded.tolist(), strict=True
     ):
         if traded:
-            below = limit.denominator
-            worth[below] = worth.get(below, 0) + sign * limit.numerator * traded
-    welfare = step * sum(Fraction(above, below) for below, above in worth.items())
+            denominator = limit.denominator
+            numerators[denominator] = (
+                numerators.get(denominator, 0) + sign * limit.numerator * traded
+            )
+    welfare = unit * sum(
+        Fraction(numerator, denominator) for denominator, numerator in numerators.items()
+    )
     return {
         "price": price,
         "volume": volume,
         "welfare": float(welfare),
-        "welfare_optimum": float(_optimum(orders, grid, outcome) * step),
+        "welfare_optimum": float(_optimum(orders, grid, outcome) * unit),
         "rule": rule,
-        "trades": _trades(book, outcome.traded, money, step),
+        "trades": _trades(book, outcome.traded, amounts, unit),
         "flags": flags_to_json(_flags(orders, grid, outcome, rule, price, volume)),
         "rejected": [
-            {"participant": book.participants[int(row)], "reason": why}
-            for row, why in outcome.rejected.items()
+            {"participant": book.participants[int(row)], "reason": reason}
+            for row, reason in outcome.rejected.items()
         ]
-        + [{"participant": name, "reason": why, "row": "left out"} for name, why in orders.skipped],
+        + [
+            {"participant": name, "reason": reason, "row": "left out"}
+            for name, reason in orders.skipped
+        ],
         "price_low": float(grid.price(Fraction(outcome.cleared.low))) if volume else None,
         "price_high": float(grid.price(Fraction(outcome.cleared.high))) if volume else None,
-        "surplus": sum(money) / 1e6,
+        "surplus": sum(amounts) / 1e6,
         "tick": float(grid.tick),
         "bidders": len(set(book.participants)),
         "seconds": outcome.seconds,
@@ -231,7 +243,7 @@ def report_of(
 
 
 def _optimum(orders: Orders, grid: QuantisedOrders, outcome: MarketRound) -> Fraction:
-    """Return the welfare that the quantities that count would allow, whatever the rule."""
+    """Return the maximum welfare of the capped and weighted quantities under any rule."""
     best = best_welfare(grid.ticks, outcome.effective, orders.book.is_buy)
     return best * grid.tick
 
@@ -246,7 +258,7 @@ def _flags(
 ) -> list[Flag]:
     """Return the committee's flags together with those that need the cleartext orders."""
     book = grid.book
-    clear = find_flags(
+    cleartext_flags = find_flags(
         book,
         price,
         volume,
@@ -255,11 +267,11 @@ def _flags(
         is_strict=rule == REDUCTION,
     )
     if outcome.kinds is None:
-        return clear
-    why = {(flag.participant, flag.kind): flag.reason for flag in clear}
+        return cleartext_flags
+    reasons = {(flag.participant, flag.kind): flag.reason for flag in cleartext_flags}
     raised = [(book.names[owner], kind) for owner, kinds in outcome.kinds.items() for kind in kinds]
-    flags = [Flag(*flag, why.get(flag, "found by the committee")) for flag in set(raised)]
-    flags += [flag for flag in clear if flag.kind not in ON_SHARES]
+    flags = [Flag(*flag, reasons.get(flag, "found by the committee")) for flag in set(raised)]
+    flags += [flag for flag in cleartext_flags if flag.kind not in ON_SHARES]
     return sorted(flags, key=lambda flag: (flag.participant, flag.kind))
 
 
@@ -296,18 +308,18 @@ def _references(orders: Orders, grid: QuantisedOrders, rule: str) -> dict[str, f
     suspects = find_high_sellers(orders.book)
     if not suspects:
         return {}
-    book, scaled = grid.book, _multipliers(orders.weights)
-    curves = Curves(grid.ticks, cap_fixed_point(book) * scaled, book.is_buy, rule)
+    book, multipliers = grid.book, _multipliers(orders.weights)
+    curves = Curves(grid.ticks, cap_fixed_point(book) * multipliers, book.is_buy, rule)
     rows: dict[str, list[int]] = {name: [] for name in suspects}
     for row in np.flatnonzero(~book.is_buy).tolist():
         if book.participants[row] in rows:
             rows[book.participants[row]].append(row)
-    out: dict[str, float | None] = {}
+    prices: dict[str, float | None] = {}
     for name, reference in suspects.items():
         reference_tick = (Fraction(str(reference)) - grid.lowest) / grid.tick
         price = curves.price_if(np.array(rows[name], np.int64), reference_tick)
-        out[name] = None if price is None else float(grid.price(price))
-    return out
+        prices[name] = None if price is None else float(grid.price(price))
+    return prices
 
 
 def _multipliers(weights: Integers) -> Integers:

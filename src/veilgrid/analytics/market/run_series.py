@@ -1,4 +1,8 @@
-"""Clear consecutive market rounds, in which one round's flags lower the next round's weights."""
+"""Clear consecutive market rounds, in which one round's flags lower the next round's weights.
+
+A *round* is one clearing of the market. A *flag* marks a participant as suspected of manipulation,
+and its *weight* is the fraction of its quantity that counts.
+"""
 
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import replace
@@ -41,7 +45,7 @@ def clear_rounds(
 def _clear_and_record(
     number: int, index: int, name: str, orders: Orders, history: MarketHistory, clear: ClearRound
 ) -> dict[str, Any]:
-    weights, before = history.weights(), history.members()
+    weights, previous_members = history.weights(), history.members()
     members = set(orders.book.participants)
     report = clear(apply_weights(orders, weights, number), index)
     flags = [(entry["participant"], entry["kind"]) for entry in report["flags"]]
@@ -52,7 +56,7 @@ def _clear_and_record(
     kinds: dict[str, set[str]] = {}
     for participant, kind in flags:
         kinds.setdefault(participant, set()).add(kind)
-    after = {
+    new_weights = {
         entry: next_weight(weights.get(entry, 1.0), frozenset(kinds.get(entry, ())))
         for entry in sorted(members)
         if entry in weights or entry in kinds
@@ -61,15 +65,15 @@ def _clear_and_record(
         "number": number,
         "bids": name,
         **report,
-        "joined": sorted(members - before),
-        "left": sorted(before - members),
+        "joined": sorted(members - previous_members),
+        "left": sorted(previous_members - members),
         "weights": [
             {"participant": entry, "weight": weights[entry]}
             for entry in sorted(members & set(weights))
             if weights[entry] < 1
         ],
     }
-    history.complete(number, record, members, flags, after)
+    history.complete(number, record, members, flags, new_weights)
     return record
 
 
@@ -83,14 +87,19 @@ def serving_order(members: Iterable[str], number: int) -> list[str]:
 def apply_weights(orders: Orders, weights: dict[str, float], number: int) -> Orders:
     """Apply the participants' weights and sort the orders into the round's serving order."""
     book = orders.book
-    place = {name: at for at, name in enumerate(serving_order(set(book.participants), number))}
+    positions = {
+        name: position
+        for position, name in enumerate(serving_order(set(book.participants), number))
+    }
     order = np.array(
-        sorted(range(len(book.participants)), key=lambda row: (place[book.participants[row]], row)),
+        sorted(
+            range(len(book.participants)), key=lambda row: (positions[book.participants[row]], row)
+        ),
         np.int64,
     )
     names = [book.participants[int(row)] for row in order]
-    parts = np.array([weights.get(name, 1.0) for name in names])
-    steps = np.floor(orders.weights[order] * parts + 1e-9).astype(np.int64)
+    factors = np.array([weights.get(name, 1.0) for name in names])
+    scaled_weights = np.floor(orders.weights[order] * factors + 1e-9).astype(np.int64)
     return Orders(
         replace(
             book,
@@ -100,7 +109,7 @@ def apply_weights(orders: Orders, weights: dict[str, float], number: int) -> Ord
             quantities=book.quantities[order],
             capabilities=book.capabilities[order],
         ),
-        np.minimum(steps, WEIGHT_STEPS),
+        np.minimum(scaled_weights, WEIGHT_STEPS),
         [orders.exact_prices[int(row)] for row in order],
         [orders.buses[int(row)] for row in order],
         orders.skipped,
@@ -109,7 +118,7 @@ def apply_weights(orders: Orders, weights: dict[str, float], number: int) -> Ord
 
 def _totals(rounds: Sequence[dict[str, Any]]) -> dict[str, Any]:
     volume = sum(report["volume"] for report in rounds)
-    worth = sum(report["price"] * report["volume"] for report in rounds if report["volume"])
+    turnover = sum(report["price"] * report["volume"] for report in rounds if report["volume"])
     sums: dict[tuple[str, str], list[float]] = {}
     for report in rounds:
         for trade in report["trades"]:
@@ -118,7 +127,7 @@ def _totals(rounds: Sequence[dict[str, Any]]) -> dict[str, Any]:
             entry[1] += trade["payment"]
     rules = list(dict.fromkeys(report["rule"] for report in rounds))
     return {
-        "price": worth / volume if volume else None,
+        "price": turnover / volume if volume else None,
         "volume": volume,
         "welfare": sum(report["welfare"] for report in rounds),
         "welfare_optimum": sum(report["welfare_optimum"] for report in rounds),

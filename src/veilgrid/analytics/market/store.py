@@ -1,4 +1,8 @@
-"""SQLite storage for market rounds and the participants' weights [figures 6.9]."""
+"""SQLite storage for market rounds and the participants' weights [figures 6.9].
+
+A *round* is one clearing of the market. A *flag* marks a participant as suspected of manipulation,
+and its *weight* is the fraction of its quantity that counts.
+"""
 
 from collections.abc import Iterable, Mapping
 from typing import Any, Final
@@ -48,8 +52,8 @@ class MarketHistory(HistoryFile):
 
         A round that is not reserved any more is left as it is: nothing counts twice.
         """
-        with self._completed(number, result) as is_counted:
-            if not is_counted:
+        with self._completed(number, result) as was_reserved:
+            if not was_reserved:
                 return
             write = self._database.executemany
             write(

@@ -1,8 +1,14 @@
-"""Market surveillance on shares, which reveals only who is flagged [figures 6.6].
+"""Flag suspicious market orders on shares, revealing only who is flagged [figures 6.6].
 
 Before clearing, participants are flagged for outsized orders, for exceeding their capability and
 for wash trading, and oversized quantities are capped. After clearing, sellers are flagged for
 withholding and for being pivotal.
+
+``flag_orders_cleartext.py`` has the same rules in cleartext, so a rule must be changed in both. The
+size thresholds that they share are in ``size_threshold_tables.py``.
+
+A *capability* is the verified quantity that a participant is able to trade. A *group* is the set of
+one participant's orders on one side. The flag for an outsized order is called ``spoof``.
 """
 
 from collections.abc import Mapping, Sequence
@@ -83,9 +89,9 @@ class Groups:
     @cached_property
     def able(self) -> Integers:
         """The verified capability of each group; negative if unknown."""
-        out = np.full(len(self._keys[0]), -1, np.int64)
-        np.maximum.at(out, self.of_order, self.capabilities)
-        return out
+        capabilities = np.full(len(self._keys[0]), -1, np.int64)
+        np.maximum.at(capabilities, self.of_order, self.capabilities)
+        return capabilities
 
     @cached_property
     def _sorted(self) -> tuple[Integers, Integers]:
@@ -146,43 +152,59 @@ class Screening:
 
 def screen_orders(mpc: Mpc, batch: BulkBatch, groups: Groups) -> Steps[Screening]:
     """Flag outliers, excess over capability and wash trades, and apply the caps."""
-    amounts = batch.number("quantity")
-    totals = groups.sums(mpc, amounts)
-    draw = (yield from mpc.coin()) if isinstance(mpc, Engine) else 0
+    quantities = batch.number("quantity")
+    totals = groups.sums(mpc, quantities)
+    sample_seed = (yield from mpc.coin()) if isinstance(mpc, Engine) else 0
     sides = []
     for buys in (True, False):
-        chosen = groups.side(buys)
-        if len(chosen) >= SIDE_MIN:
-            orders = int(np.isin(groups.of_order, chosen).sum())
-            total = totals[chosen].sum().claim(amounts.bound * orders)
+        side_groups = groups.side(buys)
+        if len(side_groups) >= SIDE_MIN:
+            order_count = int(np.isin(groups.of_order, side_groups).sum())
+            total = totals[side_groups].sum().claim(quantities.bound * order_count)
             sides.append(
-                _Side(chosen, total, chosen[sample_participants(len(chosen), draw, int(buys))])
+                _Side(
+                    side_groups,
+                    total,
+                    side_groups[sample_participants(len(side_groups), sample_seed, int(buys))],
+                )
             )
-    known = np.flatnonzero(groups.able >= 0)
-    (spoofs, over, caps), (owners, washed) = yield from together(
-        _flag_outliers(mpc, totals, groups.able, sides, known),
-        _flag_wash_trades(mpc, batch, amounts, groups),
+    verified_groups = np.flatnonzero(groups.able >= 0)
+    (is_outlier, exceeds_capability, caps), (owners, is_wash) = yield from together(
+        _flag_outliers(mpc, totals, groups.able, sides, verified_groups),
+        _flag_wash_trades(mpc, batch, quantities, groups),
     )
-    listed = np.concatenate([np.zeros(0, np.int64), *(side.groups for side in sides)])
-    marks = concatenate([spoofs, over, washed])
-    bits = (yield from mpc.open(marks)) if len(marks) else []
-    kinds: dict[int, tuple[str, ...]] = {}
+    screened_groups = np.concatenate([np.zeros(0, np.int64), *(side.groups for side in sides)])
+    flag_bits = concatenate([is_outlier, exceeds_capability, is_wash])
+    bits = (yield from mpc.open(flag_bits)) if len(flag_bits) else []
+    flags: dict[int, tuple[str, ...]] = {}
     names = ("spoof", "out-of-capability", "wash")
-    places = (groups.owner[listed], groups.owner[known], owners)
-    for name, group, bit in zip(
-        np.repeat(names, [len(entry) for entry in places]),
-        np.concatenate(places),
+    owners_by_kind = (groups.owner[screened_groups], groups.owner[verified_groups], owners)
+    for name, owner, bit in zip(
+        np.repeat(names, [len(entry) for entry in owners_by_kind]),
+        np.concatenate(owners_by_kind),
         bits,
         strict=True,
     ):
         if bit:
-            kinds[int(group)] = (*kinds.get(int(group), ()), str(name))
-    caught = {int(entry) for entry in known[np.array(bits[len(listed) :][: len(known)]) == 1]}
-    out = {int(entry) for entry in listed[np.array(bits[: len(listed)]) == 1]} - set(known.tolist())
+            flags[int(owner)] = (*flags.get(int(owner), ()), str(name))
+    exceeding_groups = {
+        int(entry)
+        for entry in verified_groups[
+            np.array(bits[len(screened_groups) :][: len(verified_groups)]) == 1
+        ]
+    }
+    unverified_outliers = {
+        int(entry) for entry in screened_groups[np.array(bits[: len(screened_groups)]) == 1]
+    } - set(verified_groups.tolist())
     capped = yield from _apply_caps(
-        mpc, batch, amounts, groups, caught, _find_cappable(sides, caps, out)
+        mpc,
+        batch,
+        quantities,
+        groups,
+        exceeding_groups,
+        _find_cappable(sides, caps, unverified_outliers),
     )
-    return Screening(capped, totals, kinds, draw)
+    return Screening(capped, totals, flags, sample_seed)
 
 
 def _find_cappable(
@@ -197,7 +219,7 @@ def _find_cappable(
     return cappable
 
 
-# -- outliers ----- --------------------------------------------------------------------------------
+# -- outliers --------------------------------------------------------------------------------------
 
 
 def _flag_outliers(
@@ -207,46 +229,49 @@ def _flag_outliers(
     differences = [_ladder(totals, side) for side in sides]
     if len(known):
         differences.append(mpc.constant(able[known].tolist()) - totals[known])
-    nothing = mpc.constant([])
+    empty = mpc.constant([])
     if not differences:
-        return nothing, nothing, []
+        return empty, empty, []
     comparisons = _cut(
         (yield from is_negative_in_chunks(mpc, concatenate(differences))),
         [len(part) for part in differences],
     )
-    over = comparisons[-1] if len(known) else nothing
+    exceeds_capability = comparisons[-1] if len(known) else empty
     if not sides:
-        return nothing, over, []
+        return empty, exceeds_capability, []
     counts = [
         _column_counts(bits, len(side.sample))
         for side, bits in zip(sides, comparisons, strict=False)
     ]
-    middles = yield from _median_classes(mpc, sides, counts)
-    deviations = yield from _deviations(mpc, sides, counts, middles)
-    limits = yield from _limits(mpc, sides, middles, deviations)
+    median_classes = yield from _median_classes(mpc, sides, counts)
+    deviations = yield from _deviations(mpc, sides, counts, median_classes)
+    thresholds = yield from _limits(mpc, sides, median_classes, deviations)
     caps = [
-        middle.weighted_sum(cap_table(side.count))
-        for side, middle in zip(sides, middles, strict=True)
+        median_class.weighted_sum(cap_table(side.count))
+        for side, median_class in zip(sides, median_classes, strict=True)
     ]
     excess = [
-        limit - totals[side.groups] * (side.count << SCALE_BITS)
-        for side, limit in zip(sides, limits, strict=True)
+        threshold - totals[side.groups] * (side.count << SCALE_BITS)
+        for side, threshold in zip(sides, thresholds, strict=True)
     ]
-    spoofs = yield from is_negative_in_chunks(mpc, concatenate(excess))
-    listed = np.concatenate([side.groups for side in sides])
-    proved = np.flatnonzero(able[listed] >= 0)
-    if len(proved):
+    is_outlier = yield from is_negative_in_chunks(mpc, concatenate(excess))
+    screened_groups = np.concatenate([side.groups for side in sides])
+    verified_positions = np.flatnonzero(able[screened_groups] >= 0)
+    if len(verified_positions):
         # A verified capability permits a large order, up to that capability.
-        both = yield from mpc.multiply(spoofs[proved], over[np.searchsorted(known, listed[proved])])
-        spoofs = place_at(spoofs, proved, both.claim(1))
-    return spoofs, over, caps
+        is_unjustified = yield from mpc.multiply(
+            is_outlier[verified_positions],
+            exceeds_capability[np.searchsorted(known, screened_groups[verified_positions])],
+        )
+        is_outlier = place_at(is_outlier, verified_positions, is_unjustified.claim(1))
+    return is_outlier, exceeds_capability, caps
 
 
 def _ladder(totals: Shares, side: _Side) -> Shares:
     """Return each sampled participant's distance above each class edge: (participant * edge)."""
     sizes = totals[side.sample] * (side.count << SCALE_BITS)
-    steps = side.total * list(edges())
-    return sizes.repeat(CLASSES) - steps.tile(len(side.sample))
+    scaled_edges = side.total * list(edges())
+    return sizes.repeat(CLASSES) - scaled_edges.tile(len(side.sample))
 
 
 def _cut(x: Shares, sizes: Sequence[int]) -> list[Shares]:
@@ -264,36 +289,36 @@ def _median_classes(
     mpc: Mpc, sides: Sequence[_Side], counts: Sequence[Shares]
 ) -> Steps[list[Shares]]:
     """Return each side's median size class as a one-hot vector."""
-    gaps = [entry * 2 - len(side.sample) for side, entry in zip(sides, counts, strict=True)]
-    short = yield from mpc.is_negative(concatenate(gaps))
-    return [_one_hot(mpc, entry) for entry in _cut(short, [CLASSES] * len(sides))]
+    differences = [entry * 2 - len(side.sample) for side, entry in zip(sides, counts, strict=True)]
+    is_below_half = yield from mpc.is_negative(concatenate(differences))
+    return [_one_hot(mpc, entry) for entry in _cut(is_below_half, [CLASSES] * len(sides))]
 
 
 def _one_hot(mpc: Mpc, falling: Shares) -> Shares:
     """Turn ones followed by zeros into the one-hot vector of how many ones there are."""
-    ends = concatenate([mpc.constant([1]), falling, mpc.constant([0])])
-    return (ends[:-1] - ends[1:]).claim(1)
+    padded = concatenate([mpc.constant([1]), falling, mpc.constant([0])])
+    return (padded[:-1] - padded[1:]).claim(1)
 
 
 def _deviations(
     mpc: Mpc, sides: Sequence[_Side], counts: Sequence[Shares], middles: Sequence[Shares]
 ) -> Steps[list[Shares]]:
     """Return each side's median absolute deviation, in classes, as a one-hot vector."""
-    within = []
-    for side, count, middle in zip(sides, counts, middles, strict=True):
-        ladder = concatenate([mpc.constant([0]), count, mpc.constant([len(side.sample)])])
-        places = np.arange(CLASSES + 1)
-        parts = []
-        for away in range(DEVIATIONS):
-            upper = np.clip(places + away, 0, CLASSES) + 1
-            lower = np.clip(places - away - 1, -1, CLASSES) + 1
-            parts.append((ladder[upper] - ladder[lower]).claim(len(side.sample)))
-        within.append(mpc.inner_each(middle, concatenate(parts)))
-    counts_within = yield from together(*within)
+    programs = []
+    for side, count, median_class in zip(sides, counts, middles, strict=True):
+        cumulative = concatenate([mpc.constant([0]), count, mpc.constant([len(side.sample)])])
+        classes = np.arange(CLASSES + 1)
+        window_counts = []
+        for deviation in range(DEVIATIONS):
+            upper = np.clip(classes + deviation, 0, CLASSES) + 1
+            lower = np.clip(classes - deviation - 1, -1, CLASSES) + 1
+            window_counts.append((cumulative[upper] - cumulative[lower]).claim(len(side.sample)))
+        programs.append(mpc.inner_each(median_class, concatenate(window_counts)))
+    counts_within = yield from together(*programs)
     sizes = np.repeat([len(side.sample) for side in sides], DEVIATIONS)
-    inside = concatenate(counts_within).claim(int(sizes.max()))
-    short = yield from mpc.is_negative(inside * 2 - sizes.tolist())
-    return [_one_hot(mpc, entry) for entry in _cut(short, [DEVIATIONS] * len(sides))]
+    all_counts = concatenate(counts_within).claim(int(sizes.max()))
+    is_below_half = yield from mpc.is_negative(all_counts * 2 - sizes.tolist())
+    return [_one_hot(mpc, entry) for entry in _cut(is_below_half, [DEVIATIONS] * len(sides))]
 
 
 def _limits(
@@ -301,16 +326,16 @@ def _limits(
 ) -> Steps[list[Shares]]:
     """Return each side's outlier threshold, in that side's scale."""
     rows = [
-        public_matrix(np.array(limit_table(side.count), np.int64), away)
-        for side, away in zip(sides, deviations, strict=True)
+        public_matrix(np.array(limit_table(side.count), np.int64), deviation)
+        for side, deviation in zip(sides, deviations, strict=True)
     ]
-    tables = [max(max(row) for row in limit_table(side.count)) for side in sides]
-    chosen = yield from mpc.inner(
+    maxima = [max(max(row) for row in limit_table(side.count)) for side in sides]
+    selected = yield from mpc.inner(
         concatenate(middles),
-        concatenate([row.claim(most) for row, most in zip(rows, tables, strict=True)]),
+        concatenate([row.claim(bound) for row, bound in zip(rows, maxima, strict=True)]),
         CLASSES + 1,
     )
-    factors = chosen.claim(max(tables))
+    factors = selected.claim(max(maxima))
     totals = concatenate([side.total for side in sides])
     product = yield from mpc.multiply(totals, factors)
     return [product[k] for k in range(len(sides))]
@@ -332,33 +357,33 @@ def _apply_caps(
         return batch
     caps: dict[int, Shares] = {group: mpc.constant([int(groups.able[group])]) for group in proved}
     for side, factor, outliers in loose:
-        shift, part = rounding(side.count)
+        shift, multiplier = rounding(side.count)
         cap = yield from mpc.multiply(side.total, factor)
         cap = yield from mpc.truncate(cap, SCALE_BITS + shift)
-        cap = yield from mpc.truncate(cap * part, _PART_BITS)
+        cap = yield from mpc.truncate(cap * multiplier, _PART_BITS)
         caps |= dict.fromkeys(outliers, cap)
-    rows, limits, before = [], [], []
+    rows, limits, cumulative_before = [], [], []
     for group in sorted(caps):
         group_rows = groups.rows(group)
         sizes = amounts[group_rows]
         sums = mpc.wrap(running_sums(sizes.data), amounts.bound * len(group_rows))
         rows.append(group_rows)
         limits.append(caps[group].repeat(len(group_rows)))
-        before.append(sums - sizes)
-    chosen = np.concatenate(rows)
-    counted = yield from clip(
+        cumulative_before.append(sums - sizes)
+    capped_rows = np.concatenate(rows)
+    capped = yield from clip(
         mpc,
-        concatenate(limits) - concatenate(before),
-        mpc.constant([0] * len(chosen)),
-        amounts[chosen],
+        concatenate(limits) - concatenate(cumulative_before),
+        mpc.constant([0] * len(capped_rows)),
+        amounts[capped_rows],
     )
-    counted = counted.claim(amounts.bound)
-    place = select_orders(batch, chosen).rows(PLACE)
-    spikes = yield from mpc.multiply(counted.repeat(RADIX), place)
-    return replace_part(batch, "digit 0", chosen, spikes.data.reshape(-1, RADIX, 2))
+    capped = capped.claim(amounts.bound)
+    first_digits = select_orders(batch, capped_rows).rows(PLACE)
+    digit_quantities = yield from mpc.multiply(capped.repeat(RADIX), first_digits)
+    return replace_part(batch, "digit 0", capped_rows, digit_quantities.data.reshape(-1, RADIX, 2))
 
 
-# -- wash trades ---------- ------------------------------------------------------------------------
+# -- wash trades -----------------------------------------------------------------------------------
 
 
 def _flag_wash_trades(
@@ -370,34 +395,34 @@ def _flag_wash_trades(
         return owners, mpc.constant([])
     rows = np.flatnonzero(np.isin(groups.owners, owners))
     orders = select_orders(batch, rows)
-    top = RADIX ** digits_of(batch.layout)
+    tick_count = RADIX ** digits_of(batch.layout)
     tick = mpc.constant([0] * len(rows))
-    for level in range(digits_of(batch.layout)):
-        name = PLACE if level == 0 else f"digit {level}"
+    for position in range(digits_of(batch.layout)):
+        name = PLACE if position == 0 else f"digit {position}"
         tick = tick * RADIX + orders.project(name, np.arange(RADIX))
     buys = groups.is_buy[rows]
     signs = np.where(buys, 1, -1).tolist()
-    keen = (tick * signs + np.where(buys, 1, top).tolist()).claim(top)
+    aggressiveness = (tick * signs + np.where(buys, 1, tick_count).tolist()).claim(tick_count)
     is_positive = yield from mpc.is_negative(-amounts[rows])
-    keen = (yield from mpc.multiply(is_positive, keen)).claim(top)
-    best = yield from _largest(mpc, keen, groups.of_order[rows])
+    aggressiveness = (yield from mpc.multiply(is_positive, aggressiveness)).claim(tick_count)
+    best = yield from _largest(mpc, aggressiveness, groups.of_order[rows])
     pairs = best.sum(2)
-    apart = yield from mpc.is_negative(pairs - (top + 1))
-    return owners, (1 - apart).claim(1)
+    is_uncrossed = yield from mpc.is_negative(pairs - (tick_count + 1))
+    return owners, (1 - is_uncrossed).claim(1)
 
 
 def _largest(mpc: Mpc, x: Shares, index: Integers) -> Steps[Shares]:
     """Return the largest element of each index, in the order of indices."""
     order = np.argsort(index, kind="stable")
-    places = np.split(order, np.flatnonzero(np.diff(index[order])) + 1)
-    width = 1 << (max(len(entry) for entry in places) - 1).bit_length()
-    table = np.array([np.resize(entry, width) for entry in places])
+    members = np.split(order, np.flatnonzero(np.diff(index[order])) + 1)
+    width = 1 << (max(len(entry) for entry in members) - 1).bit_length()
+    table = np.array([np.resize(entry, width) for entry in members])
     values = x[table.T.reshape(-1)]
     while width > 1:
         half = len(values) // 2
         first, second = values[:half], values[half:]
-        moved = yield from mpc.where_negative(first - second, second - first)
-        values, width = (first + moved).claim(x.bound), width // 2
+        increase = yield from mpc.where_negative(first - second, second - first)
+        values, width = (first + increase).claim(x.bound), width // 2
     return values
 
 
@@ -413,29 +438,29 @@ def screen_outcome(
     that represents one.
     """
     sellers = groups.side(False)
-    able = _able_sellers(groups)
+    verified_sellers = _able_sellers(groups)
     if not len(sellers):
         return mpc.constant([])
     total = totals[sellers].sum()
-    above, below = influence_of(len(sellers))
+    share_numerator, share_denominator = influence_of(len(sellers))
     # A pivotal seller is indispensable and above its share: it exceeds both limits.
-    limits = [total * (above * unit), (total * unit - volume) * below]
-    more = yield from mpc.where_negative(limits[0] - limits[1], limits[1] - limits[0])
-    limit = (limits[0] + more).claim(max(part.bound for part in limits))
-    differences = [limit - totals[sellers] * (below * unit)]
-    if len(able):
+    limits = [total * (share_numerator * unit), (total * unit - volume) * share_denominator]
+    increase = yield from mpc.where_negative(limits[0] - limits[1], limits[1] - limits[0])
+    limit = (limits[0] + increase).claim(max(part.bound for part in limits))
+    differences = [limit - totals[sellers] * (share_denominator * unit)]
+    if len(verified_sellers):
         differences += [
-            totals[able] * 2 - groups.able[able].tolist(),
-            -groups.sums(mpc, willing)[able],
+            totals[verified_sellers] * 2 - groups.able[verified_sellers].tolist(),
+            -groups.sums(mpc, willing)[verified_sellers],
         ]
     comparisons = _cut(
         (yield from is_negative_in_chunks(mpc, concatenate(differences))),
         [len(part) for part in differences],
     )
-    if not len(able):
+    if not len(verified_sellers):
         return comparisons[0]
-    both = yield from mpc.multiply(comparisons[1], comparisons[2])
-    return concatenate([comparisons[0], both]).claim(1)
+    is_withholding = yield from mpc.multiply(comparisons[1], comparisons[2])
+    return concatenate([comparisons[0], is_withholding]).claim(1)
 
 
 def _able_sellers(groups: Groups) -> Integers:
@@ -445,12 +470,12 @@ def _able_sellers(groups: Groups) -> Integers:
 
 def decode_flags(groups: Groups, marks: Sequence[int]) -> Mapping[int, tuple[str, ...]]:
     """Decode the opened output of :func:`screen_outcome` into each participant's flags."""
-    sellers, able = groups.side(False), _able_sellers(groups)
-    out: dict[int, tuple[str, ...]] = {}
-    names = ["pivotal"] * len(sellers) + ["withholding"] * len(able)
-    places = np.concatenate([sellers, able])
-    for name, group, mark in zip(names, places, marks, strict=True):
-        if mark:
+    sellers, verified_sellers = groups.side(False), _able_sellers(groups)
+    flags: dict[int, tuple[str, ...]] = {}
+    names = ["pivotal"] * len(sellers) + ["withholding"] * len(verified_sellers)
+    screened_groups = np.concatenate([sellers, verified_sellers])
+    for name, group, bit in zip(names, screened_groups, marks, strict=True):
+        if bit:
             owner = int(groups.owner[group])
-            out[owner] = (*out.get(owner, ()), name)
-    return out
+            flags[owner] = (*flags.get(owner, ()), name)
+    return flags

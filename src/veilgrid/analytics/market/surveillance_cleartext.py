@@ -1,7 +1,15 @@
-"""Market surveillance in cleartext, and the weights that follow from its flags [figures 6.6].
+"""Flag suspicious market orders in cleartext, and derive weights from the flags [figures 6.6].
 
 A flag changes neither the round in which it is raised nor any price. It lowers the weight of the
 participant's quantities in the next round.
+
+``flag_orders_mpc.py`` computes five of these flags on shares, so their rules must be changed in
+both modules. The size thresholds that they share are in ``size_threshold_tables.py``.
+
+A *round* is one clearing of the market. A *capability* is the verified quantity that a participant
+is able to trade. A *group* is the set of one participant's orders on one side. The flag for an
+outsized order is called ``spoof``, and ``conduct-impact`` is the conduct-and-impact test for market
+power.
 """
 
 from collections.abc import Mapping, Sequence
@@ -24,14 +32,16 @@ from veilgrid.grid.network import Floats
 from veilgrid.mpc.inputs.layout import Integers
 
 PRICE_SCORE: Final = 6.0
+"""The robust z-score above which a participant's price is an outlier."""
 IMPACT_SHARE: Final = 0.05
+"""The relative price increase from which a high-priced seller is flagged."""
 WEIGHT_FLOOR: Final = 0.02
 STEP: Final = 1e-6
 _SIGMA: Final = 1.4826
 
 SERIOUS: Final = frozenset({"spoof", "wash", "withholding", "out-of-capability", "payment-cycle"})
 ON_SHARES: Final = frozenset({"spoof", "wash", "withholding", "out-of-capability", "pivotal"})
-"""Kinds that a committee finds without revealing an order (see ``surveillance.py``)."""
+"""Kinds that a committee finds without revealing an order (see ``flag_orders_mpc.py``)."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -85,18 +95,20 @@ class OrderBook:
         """The public grouping of the orders by participant and side."""
         numbers = {name: number for number, name in enumerate(self.names)}
         owners = np.array([numbers[name] for name in self.participants], np.int64)
-        known = ~np.isnan(self.capabilities)
-        able = np.full(len(owners), -1, np.int64)
-        able[known] = np.floor(self.capabilities[known] / self.step * (1 + 1e-12) + 1e-9)
-        return Groups(owners, self.is_buy, able)
+        is_known = ~np.isnan(self.capabilities)
+        capabilities = np.full(len(owners), -1, np.int64)
+        capabilities[is_known] = np.floor(
+            self.capabilities[is_known] / self.step * (1 + 1e-12) + 1e-9
+        )
+        return Groups(owners, self.is_buy, capabilities)
 
     @cached_property
     def totals(self) -> list[int]:
         """The total quantity of each group, in fixed-point units."""
-        out = [0] * len(self.groups.owner)
+        totals = [0] * len(self.groups.owner)
         for group, size in zip(self.groups.of_order.tolist(), self.sizes.tolist(), strict=True):
-            out[group] += size
-        return out
+            totals[group] += size
+        return totals
 
 
 @dataclass(frozen=True, slots=True, eq=False)
@@ -121,11 +133,11 @@ def _side(book: OrderBook, is_buy: bool) -> _Side:
 
 def _median_prices(book: OrderBook, side: _Side) -> Floats:
     """Return the median price of each participant's orders."""
-    first = book.prices[[rows[0] for rows in side.rows]]
-    for place, rows in enumerate(side.rows):
+    medians = book.prices[[rows[0] for rows in side.rows]]
+    for index, rows in enumerate(side.rows):
         if len(rows) > 1:
-            first[place] = np.median(book.prices[rows])
-    return first
+            medians[index] = np.median(book.prices[rows])
+    return medians
 
 
 def side_profile(book: OrderBook, is_buy: bool, draw: int = 0) -> SizeProfile | None:
@@ -143,7 +155,7 @@ def cap_fixed_point(book: OrderBook, draw: int = 0) -> Integers:
     twice the median participant of its side, or at the maximum share of one bidder if that is less.
     Orders are filled in row order. The committee computes the same on shares.
     """
-    groups, out = book.groups, np.array(book.sizes, np.int64)
+    groups, capped = book.groups, np.array(book.sizes, np.int64)
     for is_buy in (True, False):
         profile = side_profile(book, is_buy, draw)
         for group in groups.side(is_buy).tolist():
@@ -154,18 +166,18 @@ def cap_fixed_point(book: OrderBook, draw: int = 0) -> Integers:
                 cap = profile.cap
             if total > cap:
                 rows = groups.rows(group)
-                before = np.cumsum(out[rows]) - out[rows]
-                out[rows] = np.clip(cap - before, 0, out[rows])
-    return out
+                cumulative_before = np.cumsum(capped[rows]) - capped[rows]
+                capped[rows] = np.clip(cap - cumulative_before, 0, capped[rows])
+    return capped
 
 
 def cap_quantities(book: OrderBook, draw: int = 0) -> Floats:
     """Return the quantities after caps."""
-    counted = cap_fixed_point(book, draw)
-    out = np.array(book.quantities, np.float64)
-    less = counted < book.sizes
-    out[less] = counted[less] * book.step
-    return out
+    capped = cap_fixed_point(book, draw)
+    quantities = np.array(book.quantities, np.float64)
+    is_capped = capped < book.sizes
+    quantities[is_capped] = capped[is_capped] * book.step
+    return quantities
 
 
 def find_flags(
@@ -190,7 +202,7 @@ def find_flags(
     draw
         The seed of the round's sample of participants.
     is_strict
-        Whether orders at the price do not trade: under trade reduction.
+        Whether orders at exactly the clearing price are excluded, as under trade reduction.
     """
     flags: list[Flag] = []
     for is_buy in (True, False):
@@ -198,28 +210,34 @@ def find_flags(
         flags += _price_outliers(book, _side(book, is_buy))
     flags += _flag_wash_trades(book)
     flags += _flag_withholding(book, price, is_strict)
-    for name, other in price_without.items():
-        if price is not None and other is not None and price - other > IMPACT_SHARE * abs(price):
-            flags.append(Flag(name, "conduct-impact", f"price {price:g} instead of {other:g}"))
+    for name, counterfactual in price_without.items():
+        if (
+            price is not None
+            and counterfactual is not None
+            and price - counterfactual > IMPACT_SHARE * abs(price)
+        ):
+            flags.append(
+                Flag(name, "conduct-impact", f"price {price:g} instead of {counterfactual:g}")
+            )
     flags += _flag_pivotal(book, volume)
     unique = {(flag.participant, flag.kind): flag for flag in flags}
     return [unique[key] for key in sorted(unique)]
 
 
 def _flag_oversized(book: OrderBook, is_buy: bool, draw: int) -> list[Flag]:
-    flags, groups, common = [], book.groups, side_profile(book, is_buy, draw)
-    chosen = groups.side(is_buy).tolist()
-    sent = np.bincount(groups.of_order, book.quantities, len(groups.owner))
-    whole = float(sent[chosen].sum())
-    for group in chosen:
+    flags, groups, profile = [], book.groups, side_profile(book, is_buy, draw)
+    side_groups = groups.side(is_buy).tolist()
+    ordered = np.bincount(groups.of_order, book.quantities, len(groups.owner))
+    side_total = float(ordered[side_groups].sum())
+    for group in side_groups:
         name, total = book.names[groups.owner[group]], book.totals[group]
-        able = int(groups.able[group])
-        is_over = 0 <= able < total
-        if common is not None and (able < 0 or is_over) and common.stands_out(total):
-            reason = f"{100 * sent[group] / whole:.0f} % of its side, far above the others"
+        capability = int(groups.able[group])
+        is_over = 0 <= capability < total
+        if profile is not None and (capability < 0 or is_over) and profile.stands_out(total):
+            reason = f"{100 * ordered[group] / side_total:.0f} % of its side, far above the others"
             flags.append(Flag(name, "spoof", reason))
         if is_over:
-            reason = f"orders {sent[group]:g} with a capability of {able * book.step:g}"
+            reason = f"orders {ordered[group]:g} with a capability of {capability * book.step:g}"
             flags.append(Flag(name, "out-of-capability", reason))
     return flags
 
@@ -227,12 +245,12 @@ def _flag_oversized(book: OrderBook, is_buy: bool, draw: int) -> list[Flag]:
 def _price_outliers(book: OrderBook, side: _Side) -> list[Flag]:
     if len(side.names) < 4:
         return []
-    means = _median_prices(book, side)
-    middle = float(np.median(means))
-    spread = max(_SIGMA * float(np.median(np.abs(means - middle))), 0.02 * abs(middle), 1e-12)
+    prices = _median_prices(book, side)
+    median = float(np.median(prices))
+    deviation = max(_SIGMA * float(np.median(np.abs(prices - median))), 0.02 * abs(median), 1e-12)
     return [
-        Flag(side.names[k], "outlier", f"price {means[k]:g}, the median is {middle:g}")
-        for k in np.flatnonzero(np.abs(means - middle) / spread > PRICE_SCORE)
+        Flag(side.names[k], "outlier", f"price {prices[k]:g}, the median is {median:g}")
+        for k in np.flatnonzero(np.abs(prices - median) / deviation > PRICE_SCORE)
     ]
 
 
@@ -257,13 +275,15 @@ def _flag_withholding(book: OrderBook, price: float | None, is_strict: bool) -> 
         return []
     flags, groups = [], book.groups
     for group in groups.side(False).tolist():
-        able, total = int(groups.able[group]), book.totals[group]
-        if able <= 0 or not 0 < 2 * total < able:
+        capability, total = int(groups.able[group]), book.totals[group]
+        if capability <= 0 or not 0 < 2 * total < capability:
             continue
         rows = groups.rows(group)
-        least = float(book.prices[rows[book.sizes[rows] > 0]].min())
-        if least < price or (least == price and not is_strict):
-            reason = f"offers {total * book.step:g} of {able * book.step:g} although it would gain"
+        lowest_price = float(book.prices[rows[book.sizes[rows] > 0]].min())
+        if lowest_price < price or (lowest_price == price and not is_strict):
+            reason = (
+                f"offers {total * book.step:g} of {capability * book.step:g} although it would gain"
+            )
             flags.append(Flag(book.names[groups.owner[group]], "withholding", reason))
     return flags
 
@@ -272,13 +292,13 @@ def _flag_pivotal(book: OrderBook, volume: float) -> list[Flag]:
     """Flag the sellers without whom the traded volume could not be supplied."""
     groups = book.groups
     sellers = groups.side(False).tolist()
-    whole = sum(book.totals[group] for group in sellers)
-    above, below = influence_of(len(sellers))
+    side_total = sum(book.totals[group] for group in sellers)
+    share_numerator, share_denominator = influence_of(len(sellers))
     return [
         Flag(book.names[groups.owner[group]], "pivotal", "without it demand could not be met")
         for group in sellers
-        if book.totals[group] * below > whole * above
-        and (whole - book.totals[group]) * book.step < volume * (1 - 1e-12)
+        if book.totals[group] * share_denominator > side_total * share_numerator
+        and (side_total - book.totals[group]) * book.step < volume * (1 - 1e-12)
     ]
 
 
@@ -287,11 +307,11 @@ def find_high_sellers(book: OrderBook) -> dict[str, float]:
     sellers = _side(book, False)
     if len(sellers.names) < 4:
         return {}
-    means = _median_prices(book, sellers)
-    middle = float(np.median(means))
-    spread = _SIGMA * float(np.median(np.abs(means - middle)))
-    limit = middle + max(3 * spread, 0.5 * abs(middle))
-    return {sellers.names[k]: middle for k in np.flatnonzero(means > limit)}
+    prices = _median_prices(book, sellers)
+    median = float(np.median(prices))
+    deviation = _SIGMA * float(np.median(np.abs(prices - median)))
+    limit = median + max(3 * deviation, 0.5 * abs(median))
+    return {sellers.names[k]: median for k in np.flatnonzero(prices > limit)}
 
 
 def payment_cycles(
@@ -302,9 +322,9 @@ def payment_cycles(
     Parameters
     ----------
     transfers
-        Who paid whom how much, for bilateral contracts beside the pool.
+        Who paid whom how much, for bilateral contracts outside the auction.
     gross_min
-        Pairs that paid each other less in total are left alone.
+        Pairs that paid each other less in total are not flagged.
     """
     sums: dict[tuple[str, str], list[float]] = {}
     for payer, payee, amount in transfers:
@@ -312,10 +332,16 @@ def payment_cycles(
         entry = sums.setdefault((first, second), [0.0, 0.0])
         entry[0 if payer == first else 1] += amount
     flags = []
-    for (first, second), (there, back) in sums.items():
-        gross = there + back
-        if min(there, back) > 0 and gross >= gross_min and abs(there - back) < 0.1 * gross:
-            reason = f"{first} and {second} paid each other {gross:g}, {abs(there - back):g} net"
+    for (first, second), (forward, backward) in sums.items():
+        gross = forward + backward
+        if (
+            min(forward, backward) > 0
+            and gross >= gross_min
+            and abs(forward - backward) < 0.1 * gross
+        ):
+            reason = (
+                f"{first} and {second} paid each other {gross:g}, {abs(forward - backward):g} net"
+            )
             flags += [Flag(name, "payment-cycle", reason) for name in (first, second)]
     return flags
 

@@ -35,5 +35,5 @@ def warm_up_rounds() -> None:
         lambda mpc, batch: trade(mpc, batch, groups, weights, UNIFORM),
         seed=0,
     )
-    history = FailureModel(np.ones(1), np.full((1, _COUNT), 0.05))
-    compute_capacity(FleetTable(names, np.sqrt(rows + 4.0), ["usual"], history), 0.99, seed=0)
+    failure_model = FailureModel(np.ones(1), np.full((1, _COUNT), 0.05))
+    compute_capacity(FleetTable(names, np.sqrt(rows + 4.0), ["usual"], failure_model), 0.99, seed=0)

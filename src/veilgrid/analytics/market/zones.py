@@ -17,13 +17,17 @@ def zones_of(tree: Tree, cuts: Sequence[int]) -> Integers:
     tree
         The network's tree.
     cuts
-        Buses below which trade with the rest ends; the k-th begins zone ``k + 1``. The rest is
-        zone 0.
+        The buses at which a subtree is split off; the k-th is the root of zone ``k + 1``. All other
+        buses are in zone 0.
     """
     zones = np.zeros(len(tree.parent), np.int64)
     for bus in tree.order:
-        begins = [k + 1 for k, cut in enumerate(cuts) if cut == bus]
-        zones[bus] = begins[-1] if begins else (0 if bus == tree.root else zones[tree.parent[bus]])
+        rooted_zones = [k + 1 for k, cut in enumerate(cuts) if cut == bus]
+        zones[bus] = (
+            rooted_zones[-1]
+            if rooted_zones
+            else (0 if bus == tree.root else zones[tree.parent[bus]])
+        )
     return zones
 
 
@@ -34,26 +38,26 @@ def next_cut(network: Network, findings: Sequence[Finding], cuts: Sequence[int])
     branch on the path from the substation. If the power flow has no solution, it is the first of
     all.
     """
-    names = {str(bus.name): place for place, bus in enumerate(network.buses)}
+    indices = {str(bus.name): index for index, bus in enumerate(network.buses)}
     tree = network.tree
-    depth = {int(bus): place for place, bus in enumerate(tree.order)}
-    loaded, paths = [], []
+    depth = {int(bus): index for index, bus in enumerate(tree.order)}
+    overloaded, violating_buses = [], []
     for finding in findings:
-        kind, _, rest = finding.where.rpartition(", interval")[0].partition(" ")
-        bus = names.get(rest.rpartition("->")[2])
+        kind, _, element = finding.where.rpartition(", interval")[0].partition(" ")
+        bus = indices.get(element.rpartition("->")[2])
         if bus is not None and kind == "branch" and bus not in cuts:
-            loaded.append(bus)
+            overloaded.append(bus)
         elif bus is not None:
-            paths.append(bus)
-    if loaded:
-        return max(loaded, key=depth.__getitem__)
-    for bus in paths:
+            violating_buses.append(bus)
+    if overloaded:
+        return max(overloaded, key=depth.__getitem__)
+    for bus in violating_buses:
         path = []
         while bus != tree.root:
             path.append(bus)
             bus = int(tree.parent[bus])
-        for place in reversed(path):
-            if place not in cuts:
-                return place
-    left = [int(bus) for bus in tree.order[1:] if int(bus) not in cuts]
-    return left[0] if left else None
+        for index in reversed(path):
+            if index not in cuts:
+                return index
+    unsplit = [int(bus) for bus in tree.order[1:] if int(bus) not in cuts]
+    return unsplit[0] if unsplit else None

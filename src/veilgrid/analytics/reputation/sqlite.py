@@ -2,6 +2,8 @@
 
 A round is reserved before it starts. Its result and all changes that follow from it are written in
 one transaction after it ends, so the file always reflects the state after a completed round.
+
+A *round* is one execution of a query on one set of inputs.
 """
 
 import json
@@ -48,8 +50,8 @@ class HistoryFile:
             self._database.execute("PRAGMA journal_mode = WAL")
             self._database.execute("PRAGMA synchronous = FULL")
             (version,) = self._database.execute("PRAGMA user_version").fetchone()
-            (tables,) = self._database.execute("SELECT count(*) FROM sqlite_master").fetchone()
-            if version not in (0, self.version) or (version == 0 and tables):
+            (table_count,) = self._database.execute("SELECT count(*) FROM sqlite_master").fetchone()
+            if version not in (0, self.version) or (version == 0 and table_count):
                 raise SetupError(f"{path} is not a history of {self.kind}; name another file")
             if version == 0:
                 script = (
@@ -100,7 +102,7 @@ class HistoryFile:
             yield
             database.execute("COMMIT")
         except BaseException as error:
-            if database.in_transaction:  # Where the disk is full SQLite has rolled back by itself.
+            if database.in_transaction:  # On a full disk, SQLite has already rolled back.
                 with suppress(sqlite3.Error):
                     database.execute("ROLLBACK")
             if isinstance(error, sqlite3.Error):

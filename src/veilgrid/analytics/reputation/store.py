@@ -1,4 +1,10 @@
-"""SQLite storage for aggregation rounds and the reputations of their sources [figures 2.3]."""
+"""SQLite storage for aggregation rounds and the reputations of their sources [figures 2.3].
+
+A *source* is a meter or device that submits a reading, and a *round* is one execution of a query on
+one reading per source. A source's *behaviour class* says how far its reading was from the median,
+or that it was invalid or missing. The table ``standing`` holds the reputations, and the table
+``conduct`` holds the behaviour classes.
+"""
 
 import json
 from collections.abc import Mapping
@@ -30,7 +36,7 @@ CREATE TABLE IF NOT EXISTS conduct (
 
 @dataclass(frozen=True, slots=True)
 class PastRound:
-    """A stored round; ``shares`` holds each source's share of the total weight in it."""
+    """A stored round; ``weight_shares`` holds each source's share of the total weight in it."""
 
     number: int
     function: str
@@ -68,14 +74,14 @@ class RoundHistory(HistoryFile):
 
         A round that is no longer reserved is left unchanged, so nothing is counted twice.
         """
-        with self._completed(number, result) as is_counted:
-            if not is_counted:
+        with self._completed(number, result) as was_reserved:
+            if not was_reserved:
                 return
             self._database.executemany(
                 "INSERT INTO conduct VALUES (?, ?, ?, ?)",
                 [
-                    (number, source, int(conduct), shares.get(source, 0.0))
-                    for source, conduct in conducts.items()
+                    (number, source, int(behaviour), shares.get(source, 0.0))
+                    for source, behaviour in conducts.items()
                 ],
             )
             self._database.executemany(
@@ -96,12 +102,12 @@ class RoundHistory(HistoryFile):
 
     def rounds(self) -> list[PastRound]:
         """Return all rounds, oldest first."""
-        conducts: dict[int, dict[str, Conduct]] = {}
-        shares: dict[int, dict[str, float]] = {}
-        select_conducts = "SELECT round, source, conduct, share FROM conduct"
-        for number, source, conduct, share in self._rows(select_conducts):
-            conducts.setdefault(number, {})[source] = Conduct(conduct)
-            shares.setdefault(number, {})[source] = share
+        behaviours: dict[int, dict[str, Conduct]] = {}
+        weight_shares: dict[int, dict[str, float]] = {}
+        select_behaviours = "SELECT round, source, conduct, share FROM conduct"
+        for number, source, behaviour, share in self._rows(select_behaviours):
+            behaviours.setdefault(number, {})[source] = Conduct(behaviour)
+            weight_shares.setdefault(number, {})[source] = share
         select_rounds = "SELECT number, function, state, result FROM round ORDER BY number"
         return [
             PastRound(
@@ -109,8 +115,8 @@ class RoundHistory(HistoryFile):
                 function,
                 state,
                 None if result is None else json.loads(result),
-                shares.get(number, {}),
-                conducts.get(number, {}),
+                weight_shares.get(number, {}),
+                behaviours.get(number, {}),
             )
             for number, function, state, result in self._rows(select_rounds)
         ]

@@ -1,4 +1,10 @@
-"""Update reputations after a round and derive the next round's reliabilities [figures 2.3]."""
+"""Update reputations after a round and derive the next round's reliabilities [figures 2.3].
+
+A *source* is a meter or device that submits a reading, and a *round* is one execution of a query on
+one reading per source. A source's *behaviour class* says how far its reading was from the median,
+or that it was invalid or missing. Its *reliability*, between 0 and 1, scales its weight. In
+results, the key ``conduct`` holds the behaviour classes and the key ``standings`` the reputations.
+"""
 
 from collections.abc import Mapping, Sequence
 from typing import Any
@@ -17,12 +23,12 @@ def conduct_of(names: Sequence[str], result: Mapping[str, Any]) -> dict[str, Con
     """Return each source's behaviour class from the opened result of a round.
 
     ``names`` lists all sources in order. ``result`` comes from
-    :func:`~veilgrid.analytics.aggregate.query.answer_steps` with ``is_watched`` set.
+    :func:`~veilgrid.analytics.aggregate.query.answer_steps` if reputations are tracked.
     """
     flags: Mapping[str, str] = result["flags"]
     return {
-        name: _CONDUCTS[flags[name]] if name in flags else Conduct(level)
-        for name, level in zip(names, result["conduct"], strict=True)
+        name: _CONDUCTS[flags[name]] if name in flags else Conduct(class_number)
+        for name, class_number in zip(names, result["conduct"], strict=True)
     }
 
 
@@ -30,10 +36,10 @@ def update_reputations(
     standings: Mapping[str, Reputation], conducts: Mapping[str, Conduct], settings: TrustSettings
 ) -> dict[str, Reputation]:
     """Return the updated reputations; sources outside the round keep theirs."""
-    after = dict(standings)
-    for name, conduct in conducts.items():
-        after[name] = standings.get(name, Reputation()).after(conduct, settings)
-    return after
+    updated = dict(standings)
+    for name, behaviour in conducts.items():
+        updated[name] = standings.get(name, Reputation()).after(behaviour, settings)
+    return updated
 
 
 def reliabilities_of(
@@ -44,14 +50,15 @@ def reliabilities_of(
 ) -> list[float]:
     """Return each source's reliability: that of its reputation times the given one."""
     return [
-        standings.get(name, Reputation()).reliability(settings.floor) * (1.0 if at is None else at)
-        for name, at in zip(names, initial, strict=True)
+        standings.get(name, Reputation()).reliability(settings.floor)
+        * (1.0 if prior is None else prior)
+        for name, prior in zip(names, initial, strict=True)
     ]
 
 
 def encode_reputations(standings: Mapping[str, Reputation]) -> dict[str, list[float]]:
     """Return reputations in the form of the ``standings`` field of a signed result."""
     return {
-        name: [standing.good, standing.bad, standing.variance, standing.rounds]
-        for name, standing in standings.items()
+        name: [reputation.good, reputation.bad, reputation.variance, reputation.rounds]
+        for name, reputation in standings.items()
     }

@@ -1,4 +1,10 @@
-"""Weights of sources, computed from their tier and their reputation [figures 2]."""
+"""Weights of sources, computed from their tier and their reputation [figures 2].
+
+A *source* is a meter or device that submits a reading, and a *round* is one execution of a query on
+one reading per source. A source's *tier* is its kind of operator (TSO, DSO, aggregator or
+household), which sets its base weight. Its *reliability*, between 0 and 1, follows from its
+reputation and scales that weight.
+"""
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
@@ -18,7 +24,11 @@ WEIGHT_STEPS: Final = 4096
 
 
 class Conduct(IntEnum):
-    """A source's behaviour in one round; the committee reveals the first three classes."""
+    """A source's behaviour in one round.
+
+    The committee reveals the first three classes: a reading within 2, within 4 or beyond 4 robust
+    standard deviations of the median.
+    """
 
     NEAR = 0
     OFF = 1
@@ -107,28 +117,30 @@ class Reputation:
         return self.good / (self.good + self.bad)
 
     def reliability(self, floor: float) -> float:
-        """Return ``floor``..1: expectation, less where residuals have been large."""
+        """Return the expectation, reduced for large residuals, but at least ``floor``."""
         precision = min(1.0, 1.0 / max(self.variance, 1e-9))
         return max(floor, self.expectation * precision)
 
     def after(self, conduct: Conduct, settings: TrustSettings) -> "Reputation":
         """Return the reputation updated with one round's behaviour."""
-        bad = _BAD.get(conduct, 0.0)
-        share, memory = settings.smoothing, settings.memory
+        negative_evidence = _BAD.get(conduct, 0.0)
+        smoothing, decay = settings.smoothing, settings.memory
         residual = _RESIDUAL.get(conduct)
         variance, crps = self.variance, self.crps
         if residual is not None:
-            variance = (1 - share) * variance + share * residual**2
+            variance = (1 - smoothing) * variance + smoothing * residual**2
             score = crps_normal(residual, float(np.sqrt(max(self.variance, 1e-9))))
-            crps = (1 - share) * crps + share * score if self.rounds else score
-        behaved = float(bad == 0)
-        miss = (self.expectation - behaved) ** 2
+            crps = (1 - smoothing) * crps + smoothing * score if self.rounds else score
+        is_good = float(negative_evidence == 0)
+        squared_error = (self.expectation - is_good) ** 2
         return replace(
             self,
-            good=memory * self.good + behaved,
-            bad=memory * self.bad + settings.severity * bad,
+            good=decay * self.good + is_good,
+            bad=decay * self.bad + settings.severity * negative_evidence,
             variance=variance,
-            brier=(1 - share) * self.brier + share * miss if self.rounds else miss,
+            brier=(1 - smoothing) * self.brier + smoothing * squared_error
+            if self.rounds
+            else squared_error,
             crps=crps,
             rounds=self.rounds + 1,
         )
@@ -158,16 +170,18 @@ def cap_weights(weights: Floats, cap: float) -> Floats:
     The excess is not redistributed: the other weights stay the same, so the sum and the limit
     shrink until the constraint holds.
     """
-    invariant(bool((weights >= 0).all()) and weights.sum() > 0, "weights are at least 0, some more")
+    invariant(
+        bool((weights >= 0).all()) and weights.sum() > 0, "weights are non-negative, not all 0"
+    )
     if cap * np.count_nonzero(weights) <= 1:
         return np.where(weights > 0, 1.0, 0.0)
     ordered = np.sort(weights)[::-1]
-    rest = ordered.sum() - np.cumsum(ordered)
-    for cut in range(len(ordered)):
-        # With the largest ``cut`` at the limit, limit = cap * (cut * limit + what is below them).
-        below = ordered.sum() if cut == 0 else rest[cut - 1]
-        limit = np.inf if cut == 0 else cap * below / (1 - cap * cut)
-        if ordered[cut] <= (cap * below if cut == 0 else limit):
+    remaining_sums = ordered.sum() - np.cumsum(ordered)
+    for capped_count in range(len(ordered)):
+        # With the k largest weights at the limit, limit = cap * (k * limit + sum of the others).
+        uncapped_sum = ordered.sum() if capped_count == 0 else remaining_sums[capped_count - 1]
+        limit = np.inf if capped_count == 0 else cap * uncapped_sum / (1 - cap * capped_count)
+        if ordered[capped_count] <= (cap * uncapped_sum if capped_count == 0 else limit):
             break
     limited: Floats = np.minimum(weights, limit)
     return limited
@@ -179,14 +193,14 @@ def weights_for(
     settings: TrustSettings,
     sizes: Sequence[float] | None = None,
 ) -> npt.NDArray[np.int64]:
-    """Return public whole-number weights, fixed before any input of the round is sent.
+    """Return public integer weights, fixed before any input of the round is sent.
 
     Parameters
     ----------
     tiers, reliabilities : (source,)
         Reliability within 0..1; the floor is applied here.
     settings
-        Tiers, floor and cap.
+        The tier weights, the minimum reliability and the cap.
     sizes : (source,), > 0
         Baselines where ratios are averaged: a large site counts for more.
 
@@ -195,11 +209,11 @@ def weights_for(
     (source,), 1..4096
         Equal sources get equal weights; the cap holds up to rounding.
     """
-    steps = np.array([settings.tiers[tier] for tier in tiers], np.float64)
-    trusted = steps * np.maximum(np.asarray(reliabilities, np.float64), settings.floor)
+    tier_weights = np.array([settings.tiers[tier] for tier in tiers], np.float64)
+    raw_weights = tier_weights * np.maximum(np.asarray(reliabilities, np.float64), settings.floor)
     if sizes is not None:
-        trusted = trusted * np.asarray(sizes, np.float64)
-    limited = cap_weights(trusted, influence_cap(len(trusted), settings))
+        raw_weights = raw_weights * np.asarray(sizes, np.float64)
+    limited = cap_weights(raw_weights, influence_cap(len(raw_weights), settings))
     scaled = np.floor(limited / limited.max() * WEIGHT_STEPS)
     weights: npt.NDArray[np.int64] = np.maximum(scaled, 1).astype(np.int64)
     return weights
