@@ -20,7 +20,7 @@ CONFIDENCE = 0.95
 
 
 def fleet_of(uppers: np.ndarray, failure: np.ndarray, **more: Any) -> Agreed:
-    """Return a committee whose devices may say up to so many kW and fail so often."""
+    """Return a committee of devices with the given capacity bounds and failure probabilities."""
     query = {"scenarios": ("usual", "storm"), "chances": CHANCES, "confidence": CONFIDENCE, **more}
     agreed = agreed_on("capacity", len(uppers), 3, **query)
     source = tuple(
@@ -31,7 +31,7 @@ def fleet_of(uppers: np.ndarray, failure: np.ndarray, **more: Any) -> Agreed:
 
 
 def enumerated(sizes: np.ndarray, failure: np.ndarray) -> tuple[float, float, float]:
-    """Return capacity, mean and mean of the worst cases from every way in which devices fail."""
+    """Return the firm capacity, mean and CVaR by enumerating all combinations of failures."""
     sums, masses = [], []
     for there in itertools.product((0, 1), repeat=len(sizes)):
         up = np.array(there)
@@ -47,7 +47,7 @@ def enumerated(sizes: np.ndarray, failure: np.ndarray) -> tuple[float, float, fl
 
 
 def test_a_small_fleet_is_exact_and_follows_the_reported_capacities() -> None:
-    """One is empty in the second interval, and one says more than it has."""
+    """In the second interval one device is empty, and one reports more than its bound."""
     uppers = np.array([5.0, 5.0, 7.5, 10.0, 11.0, 3.3, 8.0, 8.0, 2.0, 6.0])
     failure = np.array([[0.05, 0.5], [0.1, 0.4]])[np.arange(10) % 2]
     capacities = {f"meter-{k}": float(value) for k, value in enumerate(uppers)}
@@ -79,7 +79,7 @@ def test_no_device_of_a_small_fleet_is_identified_by_its_failure_probability() -
 
 
 def test_a_large_fleet_has_the_results_of_the_command() -> None:
-    """With the same keys; what the verb has of one run alone is left out."""
+    """The JSON keys are the command's, except for those that describe a single run."""
     rng = np.random.default_rng(4)
     uppers = rng.integers(20, 90, 80) / 10
     failure = np.stack([rng.choice([0.01, 0.05], 80), np.full(80, 0.2)], axis=1)

@@ -30,7 +30,7 @@ def market_of(count: int = COUNT, **more: Any) -> Agreed:
 
 
 class Trader(Source):
-    """Sends orders: a quantity, below zero to sell, and a price."""
+    """Sends orders as a quantity, which is negative for selling, and a price."""
 
     def reading(self, opening: wire.Opening, value: Any) -> wire.Reading:
         form = self.agreed.form(self.name)
@@ -56,7 +56,7 @@ class Trader(Source):
 def cleared(
     agreed: Agreed, intervals: list[dict[str, tuple[float, float]]]
 ) -> list[tuple[dict[str, Any], dict[str, float]]]:
-    """Return each figure, and what each source read of its own award."""
+    """Return each result, and the allocation that each source decoded from it."""
     traders = {name: Trader(agreed, name) for name in agreed.rows}
     figures = run(Played(agreed, intervals, traders))  # type: ignore[arg-type]
     results = []
@@ -68,7 +68,7 @@ def cleared(
 
 
 def orders(seed: int, count: int = COUNT) -> dict[str, tuple[float, float]]:
-    """Half buy and half sell; whoever does may be seen from nothing that opens."""
+    """Half of the sources buy and half sell, and no opened value reveals which."""
     rng = np.random.default_rng(seed)
     quantities = rng.integers(1, 5, count) * rng.permutation([1, -1] * (count // 2))
     prices = np.round(rng.normal(100, 20, count) + 15 * np.sign(quantities), 1)
@@ -104,7 +104,7 @@ def test_price_volume_and_awards_equal_those_of_the_command(rule: str, tmp_path:
         assert rejected.keys() == {f"meter-{k}" for k in range(COUNT)} - set(counted)
         assert "not within its bounds" in rejected.get("meter-4", "not within its bounds")
         assert sum(awards.values()) == pytest.approx(0, abs=1e-4)
-        if rule == "uniform-price":  # The longer side is served in another order, else.
+        if rule == "uniform-price":  # Otherwise the longer side is served in another order.
             signs = {"buy": 1, "sell": -1}
             trades = {
                 trade["participant"]: signs[trade["side"]] * trade["quantity"]
@@ -115,7 +115,7 @@ def test_price_volume_and_awards_equal_those_of_the_command(rule: str, tmp_path:
 
 
 def test_the_seeds_of_one_party_reveal_nothing_about_an_allocation() -> None:
-    """An attacker with all seeds of any one party, and the figure, is as far off as by chance."""
+    """With the result and all seeds of one party, an attacker does no better than chance."""
     agreed = market_of()
     traders = {name: Trader(agreed, name) for name in agreed.rows}
     book = orders(1)
@@ -135,7 +135,7 @@ def test_the_seeds_of_one_party_reveal_nothing_about_an_allocation() -> None:
 
 
 class Overheard:
-    """A party whose every word is written down: what it hears, says and keeps."""
+    """A party that records everything it receives, sends and persists."""
 
     def __init__(self, machine: Machine) -> None:
         self.machine, self.heard = machine, bytearray()
@@ -150,7 +150,7 @@ class Overheard:
 
 
 def test_a_marked_order_is_in_no_frame_and_no_record() -> None:
-    """It trades in full, so its award is the marked quantity, too."""
+    """The order trades in full, so its allocation also equals the marker quantity."""
     agreed = market_of(rule="uniform-price")
     book = dict.fromkeys(agreed.rows, (-5.0, 60.0)) | {"meter-0": (MARKED, 187.3)}
     book["meter-1"] = (7.0, 150.0)
@@ -167,7 +167,7 @@ def test_a_marked_order_is_in_no_frame_and_no_record() -> None:
 
 
 def test_a_limit_between_two_prices_never_harms_its_bidder() -> None:
-    """Buyers' limits are rounded down and sellers' up; beyond all prices they mean the same."""
+    """Buyers' limits are rounded down and sellers' up; out-of-range limits keep their effect."""
     form = market_of().form("meter-0")
     assert isinstance(form, wire.OrderForm)
     half = len(sharing.elements_of_order(form, 1, 0)) // 2
@@ -191,7 +191,7 @@ def test_a_limit_between_two_prices_never_harms_its_bidder() -> None:
 
 
 def test_a_price_beyond_the_last_is_no_valid_order() -> None:
-    """A client of its own could write digits that stand for a price that is not offered."""
+    """A custom client could send digits that encode a price outside the range."""
     agreed = market_of()
     layout, form = agreed.computation.layout, agreed.form("meter-0")
     assert isinstance(form, wire.OrderForm)

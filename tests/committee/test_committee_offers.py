@@ -38,7 +38,7 @@ def test_a_waiting_source_is_offered_a_closed_round_only_where_readings_are_held
         waiting = asyncio.create_task(intake._round(request))
         await asyncio.sleep(0)
         intake.hear("", RoundOpened(Opening(1, b"", (1, 2, 3), 1, 60)))
-        clock.monotonic = lambda: 100.0  # So long the coordinator was busy.
+        clock.monotonic = lambda: 100.0  # The coordinator was busy for this long.
         return (await waiting).status_code
 
     assert asyncio.run(answered()) == code

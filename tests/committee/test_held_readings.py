@@ -32,7 +32,7 @@ OPENING = wire.Opening(1, b"", (1, 2, 3), 1, 60)
 
 
 class Meddling(Played):
-    """Changes what it sends to parties; None is not sent."""
+    """Alters its messages to the parties; a message replaced by None is dropped."""
 
     def __init__(
         self, *arguments: Any, change: Callable[[Send], Any] = lambda effect: effect.message
@@ -79,7 +79,7 @@ def test_the_last_interval_that_ends_during_a_round_has_its_result_after_it(
 
 
 def test_a_coordinator_cannot_make_a_reading_count_for_longer() -> None:
-    """It calls nobody silent, and hands an old message in again."""
+    """The coordinator lists no source as missing and replays an old message."""
     old: list[Submission] = []
 
     def change(send: Send) -> Any:
@@ -150,7 +150,7 @@ def _admitted(party: Any, joining: wire.Joining) -> Any:
 
 @pytest.mark.parametrize("is_honest", [True, False])
 def test_a_source_notices_that_one_party_was_given_other_keys(is_honest: bool) -> None:
-    """Who ran init has the invitation. That party's seeds would be shown to its accomplice."""
+    """Whoever ran init has the invitation, and could get a party's seeds shown to an accomplice."""
     agreed = agreed_on("sum", 4, 3)
     genuine = Source(agreed, "meter-0").joining(OPENING)
     other = genuine if is_honest else Source(agreed, "meter-0", "a thief's").joining(OPENING)
@@ -177,7 +177,7 @@ def test_a_source_that_is_made_to_register_again_has_the_same_keys(tmp_path: Pat
 def test_a_held_reading_is_checked_once_and_its_successor_separately(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """A source that was valid must not get an invalid reading through on that verdict."""
+    """A source's earlier valid reading must not let an invalid one skip validation."""
     checked, check = [], batch._validate
 
     def counting(mpc: Any, layout: Any, data: Any, *more: Any) -> Any:

@@ -64,7 +64,7 @@ def asked(name: str, function: str, **more: Any) -> NamedQuestion:
 
 
 def test_each_query_is_answered_for_its_own_sources() -> None:
-    """Rounds of all run at the same time, between the same parties."""
+    """The rounds of all queries run concurrently among the same parties."""
     load_, median = asked("load", "sum"), asked("usual", "median", tiers=("household",))
     agreed = agreed_on("street", questions_of(file_with(load_, median)), ALL_PARTIES, 1)
     intervals = [readings(1, COUNT), readings(2, COUNT)]
@@ -98,7 +98,7 @@ def test_each_query_is_answered_for_its_own_sources() -> None:
 
 
 class Speaking:
-    """Says and keeps something whatever happens."""
+    """Sends a message and persists a record on every event."""
 
     def handle(self, event: Event) -> list[Effect]:  # noqa: ARG002
         return [
@@ -109,7 +109,7 @@ class Speaking:
 
 
 def test_a_single_query_keeps_its_earlier_message_and_journal_format() -> None:
-    """A folder of an earlier version goes on: its frames and its journal have no names in them."""
+    """A folder of an earlier version still works: its frames and journal have no query names."""
     only = QueryMultiplexer({"": Speaking()}).handle(TimerFired(START))
     assert only == [
         Send(ALL_PARTIES[0], RollCall(1)),
@@ -131,7 +131,7 @@ def test_a_single_query_keeps_its_earlier_message_and_journal_format() -> None:
 
 
 def test_a_journal_keeps_the_records_of_each_query() -> None:
-    """Records of one question are never read by another."""
+    """The records of one query are never read by another."""
     records = [
         QuestionRecord("a", ReputationsUpdated(1)),
         QuestionRecord("b", ReputationsUpdated(5)),

@@ -48,7 +48,7 @@ def readings(seed: int, count: int = COUNT) -> dict[str, float]:
 
 
 def run(played: Played, parties: dict[NodeId, Machine] | None = None) -> list[dict[str, Any]]:
-    """Play all intervals; return the figures that every party has published."""
+    """Simulate all intervals and return the results that every party has published."""
     everyone = parties or {name: make(()) for name, make in parties_of(played.agreed).items()}
     memory = InMemory({**everyone, COORDINATOR: played})
     memory.run(lambda: played.at < len(played.intervals))
@@ -89,7 +89,7 @@ def test_every_interval_has_its_result(
 
 
 def test_a_source_with_another_key_than_its_invitation_is_rejected() -> None:
-    """An invitation is used up by the first who takes part with it."""
+    """An invitation is used up by the first source that registers with it."""
     agreed = agreed_on("mean", COUNT)
     played = Played(agreed, [readings(1), readings(2)])
     real = played.sources["meter-3"]
@@ -144,7 +144,7 @@ class Mortal:
 def test_a_party_that_dies_and_comes_back_does_not_stop_the_rounds(
     parties: int, expected: list[str]
 ) -> None:
-    """Four go on with three; three have no figure for that interval, and the next one again."""
+    """Four parties continue with three; three miss that interval and recover in the next."""
     intervals = [readings(1), readings(2), readings(3), readings(4)]
     agreed = agreed_on("mean", COUNT, parties)
     played = Played(agreed, intervals)
@@ -166,7 +166,7 @@ def test_a_party_that_dies_and_comes_back_does_not_stop_the_rounds(
 
 @pytest.mark.parametrize("function", ["mean", "median"])
 def test_a_days_results_share_one_privacy_budget(function: str) -> None:
-    """Noise is planned for the rounds of a day, and nobody gets one more: two and two repeated."""
+    """The noise is calibrated for two rounds and two repeats per day, and no more are run."""
     count = 40
     intervals = [readings(seed, count) for seed in range(5)]
     agreed = agreed_on(function, count, 3, every_s=43_200, epsilon=8.0)
@@ -185,7 +185,7 @@ def test_a_days_results_share_one_privacy_budget(function: str) -> None:
 def refusals(
     party: Machine, agreed: Agreed, number: int, time_s: int, members: list[int]
 ) -> list[str]:
-    """Call a round as the coordinator; return why the party does not enter it."""
+    """Start a round as the coordinator, and return why the party rejects it."""
     call = Call(agreed.terms.committee, number, 0, members, agreed.terms.degree, [])
     party.handle(Received(COORDINATOR, RoundTime(number, time_s)))
     effects = party.handle(Received(COORDINATOR, signed_call(call, signer_of(COORDINATOR))))
@@ -231,7 +231,7 @@ def test_a_party_trusts_its_own_clock() -> None:
 
 
 def test_a_party_gives_a_result_between_intervals_only_if_all_agreed_on_it() -> None:
-    """Else whoever runs the coordinator could watch the street by the second."""
+    """Otherwise the coordinator's operator could observe the load every second."""
     for on_request, reasons in ((False, ["for no interval"]), (True, [])):
         agreed = agreed_on("mean", COUNT, 3, on_request=on_request)
         party = parties_of(agreed)[agreed.terms.parties[0]](())
@@ -245,7 +245,7 @@ def test_a_party_gives_a_result_between_intervals_only_if_all_agreed_on_it() -> 
 
 
 def test_a_result_that_is_asked_for_leaves_the_next_interval_its_own() -> None:
-    """Close to its end, and while a round runs, the next figure is the answer."""
+    """Near the end of an interval and during a round, a request gets the next regular result."""
     agreed = agreed_on("mean", COUNT, 4, on_request=True)
     machine = Played(agreed, []).machine
 
@@ -260,7 +260,7 @@ def test_a_result_that_is_asked_for_leaves_the_next_interval_its_own() -> None:
 
 
 def test_weights_follow_past_behaviour_even_if_a_party_was_offline() -> None:
-    """One source is far off in every round; it moves the figure less and less."""
+    """One source is far from the median in every round, and its influence keeps falling."""
     intervals = []
     for seed in range(5):
         sent = {name: value / 40 for name, value in readings(seed).items()}
@@ -293,17 +293,17 @@ def test_weights_follow_past_behaviour_even_if_a_party_was_offline() -> None:
 
 
 def test_reputations_cannot_be_rolled_back() -> None:
-    """A party that knows a later figure goes by no earlier one, and not by none."""
+    """A party that knows a later result rejects an earlier or a missing one."""
     agreed = agreed_on("weighted-mean", COUNT, 3, learns=True)
     party = parties_of(agreed)[agreed.terms.parties[0]]([ReputationsUpdated(5)])
     party.handle(Received(COORDINATOR, RoundTime(6, 60)))
     call = Call(agreed.terms.committee, 6, 0, [1, 2, 3], agreed.terms.degree, [])
     (effects,) = party.handle(Received(COORDINATOR, signed_call(call, signer_of(COORDINATOR))))
-    assert effects.outcome.reason == "the coordinator has lost the last figure"
+    assert effects.outcome.reason == "the coordinator has lost the last result"
 
 
 def test_a_round_that_is_repeated_is_for_the_present_interval() -> None:
-    """Parties enter no round of a time that has passed, so an old one would hold up the next."""
+    """Parties reject a round for a past interval, so an old round would block the next."""
     agreed = agreed_on("mean", COUNT, 4)
     machine = Played(agreed, []).machine
     first = machine.handle(Received(COORDINATOR, Due(60)))

@@ -1,4 +1,8 @@
-"""Time a workload on a committee of processes against the same computation in cleartext."""
+"""Time a workload on a committee of processes against the same computation in cleartext.
+
+In a result row, ``what`` is the label, ``ours`` is the measurement, and ``peer`` is that of the
+reference.
+"""
 
 import time
 from collections.abc import Callable
@@ -60,7 +64,7 @@ def compare_with_cleartext(
     results = run_processes(specs, timeout_s=600, start_timeout_s=300)
     started = time.perf_counter()
     expected = plain()
-    seconds_plain = time.perf_counter() - started
+    cleartext_seconds = time.perf_counter() - started
     for result in results:
         outcome: dict[str, Any] = (
             result.outcomes[0] if result.outcomes else {"reason": result.stderr}
@@ -72,8 +76,8 @@ def compare_with_cleartext(
     return {
         "what": label,
         "ours": seconds,
-        "peer": seconds_plain,
-        "ratio": seconds_plain / seconds,
+        "peer": cleartext_seconds,
+        "ratio": cleartext_seconds / seconds,
         "unit": "s",
         "peer_name": "the same on plain numbers",
         "count": work.count,

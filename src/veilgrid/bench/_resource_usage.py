@@ -18,11 +18,6 @@ from veilgrid.errors import SetupError
 _STARTER: Final = "import subprocess, sys; sys.exit(subprocess.call(sys.argv[1:]))"
 """A small intermediate process, because a child's peak memory starts at that of its parent."""
 
-_CHILD: Final = (
-    "import sys; from veilgrid.cli import main; from veilgrid.bench._resource_usage import in_turn;"
-    "in_turn(main, sys.argv[1])"
-)
-
 
 class Usage(NamedTuple):
     """A command's CPU time in seconds and its peak resident memory in megabytes."""
@@ -40,14 +35,18 @@ def measure_command(arguments: Sequence[str], minimal: Sequence[str]) -> tuple[U
         A command failed.
     """
     commands = json.dumps([minimal] if arguments == minimal else [minimal, minimal, arguments])
-    command = [sys.executable, "-c", _STARTER, sys.executable, "-c", _CHILD, commands]
+    child = (
+        "import sys; from veilgrid.cli import main; "
+        f"from {__name__} import {in_turn.__name__} as run; run(main, sys.argv[1])"
+    )
+    command = [sys.executable, "-c", _STARTER, sys.executable, "-c", child, commands]
     process = subprocess.run(command, capture_output=True, text=True, check=False)  # noqa: S603 - our own
     if process.returncode:
         raise SetupError(f"veilgrid {arguments[0]} failed: {process.stderr.strip()[-500:]}")
     start, *later = (Usage(*json.loads(line)) for line in process.stdout.splitlines())
-    again, whole = later or (start, start)
-    seconds = (whole.seconds - again.seconds) - (again.seconds - start.seconds)
-    return start, Usage(seconds, whole.megabytes - start.megabytes)
+    after_minimal, after_real = later or (start, start)
+    seconds = (after_real.seconds - after_minimal.seconds) - (after_minimal.seconds - start.seconds)
+    return start, Usage(seconds, after_real.megabytes - start.megabytes)
 
 
 def in_turn(main: Callable[[list[str]], None], commands: str) -> None:

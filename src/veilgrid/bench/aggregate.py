@@ -1,4 +1,11 @@
-"""The ``aggregate`` benchmark: weighted robust statistics on a committee of processes."""
+"""The ``aggregate`` benchmark: weighted robust statistics on a committee of processes.
+
+A *source* is a meter or device that submits a reading, and a *round* is one execution of a query on
+one reading per source. In a result row, ``what`` is the label, ``ours`` is the measurement, and
+``peer`` is that of the reference. *Intake* is the creation and receipt of the sources' messages.
+The labels are stable identifiers, in which ``figure`` means the aggregate; ``labels.py`` has their
+printed form.
+"""
 
 import time
 from collections.abc import Iterable, Iterator
@@ -63,15 +70,17 @@ def _stage_rows(count: int) -> list[dict[str, Any]]:
 
     The reference for a stage is the round up to and including it.
     """
-    parts = ("keys", "check", "figure")
+    stages = ("keys", "check", "figure")
     labels = ("agree on keys", "agree on inputs and check them", "compute and open the figure")
-    ends = [round_row(AggregateWorkload("trimmed-mean", count, DEGREE, part)) for part in parts]
-    rows, before = [], 0.0
-    for label, end in zip(labels, ends, strict=True):
-        seconds = max(end["ours"] - before, 0.0)
-        row = _timing_row(f"{count} sources, share: {label}", seconds, 0, end["ours"])
+    cumulative_rows = [
+        round_row(AggregateWorkload("trimmed-mean", count, DEGREE, stage)) for stage in stages
+    ]
+    rows, previous_seconds = [], 0.0
+    for label, cumulative in zip(labels, cumulative_rows, strict=True):
+        seconds = max(cumulative["ours"] - previous_seconds, 0.0)
+        row = _timing_row(f"{count} sources, share: {label}", seconds, 0, cumulative["ours"])
         rows.append(row | {"peer_name": "the round up to here", "ratio": None})
-        before = end["ours"]
+        previous_seconds = cumulative["ours"]
     return rows
 
 
@@ -114,15 +123,15 @@ def _hierarchy_rows(count: int, regions: int) -> list[dict[str, Any]]:
     readings = Readings(sources, values, regions=region_names)
     config = CommitteeConfig(parties=PARTIES, degree=DEGREE)
     rows = []
-    for function, ways in REGIONAL:
+    for function, modes in REGIONAL:
         flat = aggregate_readings(readings, AggregateSpec(function=function), config).report
         prefix = f"{function} of {count} sources"
         rows.append(_timing_row(f"{prefix}, flat", flat["seconds"], flat["bytes"], flat["seconds"]))
-        for way in ways:
+        for mode in modes:
             result, hierarchy = aggregate_by_region(
-                readings, AggregateSpec(function=function), config, way
+                readings, AggregateSpec(function=function), config, mode
             )
-            label = f"{prefix}, {regions} {WAYS[way]} first"
+            label = f"{prefix}, {regions} {WAYS[mode]} first"
             if abs(float(result.report["value"]) / float(flat["value"]) - 1) > 1e-6:
                 raise RunAborted(f"{label}: the result differs from that of the flat aggregation")
             rows.append(_timing_row(label, hierarchy.seconds, hierarchy.octets, flat["seconds"]))
@@ -160,16 +169,16 @@ class _Arrivals:
     @classmethod
     def of(cls, count: int) -> "_Arrivals":
         """Return some sources of the timed rounds."""
-        work = AggregateWorkload("trimmed-mean", count, DEGREE)
-        round_, draw = round_of(work), SystemRandomness().octets
-        rows = inputs_of(work, round_).tolist()
+        workload = AggregateWorkload("trimmed-mean", count, DEGREE)
+        round_, random_bytes = round_of(workload), SystemRandomness().octets
+        rows = inputs_of(workload, round_).tolist()
         names = [source.name for source in round_.sources]
-        signers = {name: Signer(Secret(draw(32))) for name in names}
-        boxes = [PrivateKey(draw(32)) for _ in range(PARTIES)]
+        signers = {name: Signer(Secret(random_bytes(32))) for name in names}
+        private_keys = [PrivateKey(random_bytes(32)) for _ in range(PARTIES)]
         enrolled = {name: Enrolled(signer.verify_key) for name, signer in signers.items()}
-        key, layout = Secret(bytes(boxes[0])), round_.plan().layout
-        public = [bytes(box.public_key) for box in boxes]
-        return cls(dict(zip(names, rows, strict=True)), signers, public, enrolled, key, layout)
+        key, layout = Secret(bytes(private_keys[0])), round_.plan().layout
+        public_keys = [bytes(private_key.public_key) for private_key in private_keys]
+        return cls(dict(zip(names, rows, strict=True)), signers, public_keys, enrolled, key, layout)
 
     def signed(self) -> Iterator[Submission]:
         """Create every source's signed and encrypted message."""
@@ -199,29 +208,29 @@ class _Arrivals:
 
 def _intake_rows(count: int) -> list[dict[str, Any]]:
     """Time the creation and receipt of one source's message, with and without registration."""
-    arrivals = _Arrivals.of(count)
-    enrolled, key, layout = arrivals.enrolled, arrivals.key, arrivals.layout
-    create_seconds, signed = _timed(arrivals.signed())
+    workload = _Arrivals.of(count)
+    enrolled, key, layout = workload.enrolled, workload.key, workload.layout
+    create_seconds, signed = _timed(workload.signed())
     mailbox = BulkMailbox(1, PARTIES, DEGREE, b"intake", enrolled, key, layout)
-    accept_seconds, refused = _timed(mailbox.accept(entry) for entry in signed)
-    _, registered = _timed(arrivals.registrations())
+    accept_seconds, signed_rejections = _timed(mailbox.accept(entry) for entry in signed)
+    _, registered = _timed(workload.registrations())
     admit_seconds, keys = _timed(
         admit(message, b"day", enrolled[message.client], 1, PARTIES, DEGREE, key)
         for message, _ in registered
     )
     keyed_create_seconds, keyed = _timed(
         submit_keyed(b"intake", name, bits, client_keys)
-        for (name, bits), (_, client_keys) in zip(arrivals.inputs.items(), registered, strict=True)
+        for (name, bits), (_, client_keys) in zip(workload.inputs.items(), registered, strict=True)
     )
-    known = {
-        name: entry for name, entry in zip(arrivals.inputs, keys, strict=True) if entry is not None
+    party_keys = {
+        name: entry for name, entry in zip(workload.inputs, keys, strict=True) if entry is not None
     }
-    keyed_mailbox = KeyedMailbox(1, PARTIES, DEGREE, b"intake", enrolled, key, layout, known)
-    keyed_accept_seconds, others = _timed(keyed_mailbox.accept(entry) for entry in keyed)
-    rejections = [reason for reason in (*refused, *others) if reason]
+    keyed_mailbox = KeyedMailbox(1, PARTIES, DEGREE, b"intake", enrolled, key, layout, party_keys)
+    keyed_accept_seconds, keyed_rejections = _timed(keyed_mailbox.accept(entry) for entry in keyed)
+    rejections = [reason for reason in (*signed_rejections, *keyed_rejections) if reason]
     if rejections:
         raise RunAborted(f"intake: {rejections[0]}")
-    parts = (
+    measurements = (
         ("a source makes its message", create_seconds, signed[0]),
         ("a party reads one message", accept_seconds, signed[0]),
         ("a party admits a source that registers keys", admit_seconds, registered[0][0]),
@@ -238,11 +247,11 @@ def _intake_rows(count: int) -> list[dict[str, Any]]:
             "count": count,
             "ours_megabytes": len(msgspec.msgpack.encode(message)) / 1e6,
         }
-        for label, seconds, message in parts
+        for label, seconds, message in measurements
     ]
 
 
 def _timed(work: Iterable[T]) -> tuple[float, list[T]]:
     started = time.perf_counter()
-    done = list(work)
-    return time.perf_counter() - started, done
+    items = list(work)
+    return time.perf_counter() - started, items

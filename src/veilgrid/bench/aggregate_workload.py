@@ -3,6 +3,11 @@
 Readings are generated from a public seed and placed at the parties as shares. Input agreement,
 validation and the computation are those of a real round. Receiving the sources' messages happens
 before the deadline and is not measured.
+
+A *source* is a meter or device that submits a reading, and a *round* is one execution of a query on
+one reading per source. A party's *mailbox* collects its input shares. The stages of a round are key
+agreement (``keys``), input validation (``check``) and the computation of the aggregate
+(``figure``).
 """
 
 from collections.abc import Mapping
@@ -54,9 +59,9 @@ class AggregateWorkload(msgspec.Struct, frozen=True):
 
 def round_of(work: AggregateWorkload) -> AggregateRound:
     """Return the round: households of all reliabilities, so that weights differ."""
-    trusted = np.random.Generator(np.random.PCG64(5)).uniform(0.5, 1.0, work.count).round(3)
+    reliabilities = np.random.Generator(np.random.PCG64(5)).uniform(0.5, 1.0, work.count).round(3)
     sources = tuple(
-        Source(str(row), "household", 0.0, UPPER_KW, None, float(trusted[row]))
+        Source(str(row), "household", 0.0, UPPER_KW, None, float(reliabilities[row]))
         for row in range(work.count)
     )
     return AggregateRound(
@@ -87,7 +92,7 @@ def expected(work: AggregateWorkload) -> list[str]:
 def measured_program(
     work: AggregateWorkload, round_: AggregateRound, mailbox: BulkMailbox
 ) -> Program:
-    """Return one party's computation, up to the part after which the round ends."""
+    """Return one party's computation, up to the stage after which the round ends."""
     if work.until == "figure":
         return program_of(round_, mailbox)
 

@@ -1,4 +1,7 @@
-"""The CometBFT side of the ``ledger`` benchmark, with the same workload [ledger 11.3]."""
+"""The CometBFT side of the ``ledger`` benchmark, with the same workload [ledger 11.3].
+
+A *load* is the sequence of requests that one client submits.
+"""
 
 import hashlib
 import statistics
@@ -53,11 +56,11 @@ class _Client:
 
     def load(self, load: Load) -> None:
         """Submit a load and wait until all of it is executed."""
-        done, name, deadline = 0, self._name.encode(), time.monotonic() + _TIMEOUT_S
-        while done < load.request_count:
-            while self._number < load.request_count and self._number - done < load.at_once:
+        executed, name, deadline = 0, self._name.encode(), time.monotonic() + _TIMEOUT_S
+        while executed < load.request_count:
+            while self._number < load.request_count and self._number - executed < load.at_once:
                 self._rpc.submit(self.transaction(load.operation_count))
-            done = msgspec.msgpack.decode(self._rpc.query("last", name))
+            executed = msgspec.msgpack.decode(self._rpc.query("last", name))
             if time.monotonic() > deadline:
                 raise RunAborted(f"CometBFT did not finish the load within {_TIMEOUT_S:.0f} s")
             time.sleep(_POLL_INTERVAL_S)
@@ -75,16 +78,16 @@ def _start_network(validators: int, clients: int) -> tuple[LocalNet, list[_Clien
     genesis = Configuration(
         0, tuple(members[n] for n in names), tuple(members[n] for n in client_names)
     )
-    engine, notary = LocalNet(genesis), Notary(genesis.digest())
+    network, verifier = LocalNet(genesis), Notary(genesis.digest())
     try:
-        engine.start()
+        network.start()
     except BaseException:
-        engine.close()
+        network.close()
         raise
     connections = [
-        _Client(n, signers[n], notary, engine.client(k)) for k, n in enumerate(client_names)
+        _Client(n, signers[n], verifier, network.client(k)) for k, n in enumerate(client_names)
     ]
-    return engine, connections
+    return network, connections
 
 
 def cometbft_rows(requests: int, loads: list[list[Load]], validators: int) -> list[dict[str, Any]]:
@@ -99,10 +102,10 @@ def cometbft_rows(requests: int, loads: list[list[Load]], validators: int) -> li
     validators
         The number of validators, 3f + 1.
     """
-    engine, (alone,) = _start_network(validators, 1)
-    with engine, alone:
-        times = alone.one_by_one(requests)
-        version = engine.version
+    network, (single_client,) = _start_network(validators, 1)
+    with network, single_client:
+        times = single_client.one_by_one(requests)
+        version = network.version
     rows = [
         {
             "value": statistics.median(times),
@@ -111,8 +114,8 @@ def cometbft_rows(requests: int, loads: list[list[Load]], validators: int) -> li
         }
     ]
     for group in loads:
-        engine, clients = _start_network(validators, len(group))
-        with engine, ExitStack() as open_clients:
+        network, clients = _start_network(validators, len(group))
+        with network, ExitStack() as open_clients:
             for client in clients:
                 open_clients.enter_context(client)
             started = time.perf_counter()
@@ -125,18 +128,18 @@ def cometbft_rows(requests: int, loads: list[list[Load]], validators: int) -> li
 
 def _run_concurrently(clients: list[_Client], loads: list[Load]) -> None:
     """Run all loads concurrently; the first error ends the measurement."""
-    faults: list[RunAborted | OSError] = []
+    errors: list[RunAborted | OSError] = []
 
     def run(client: _Client, load: Load) -> None:
         try:
             client.load(load)
-        except (RunAborted, OSError) as fault:
-            faults.append(fault)
+        except (RunAborted, OSError) as error:
+            errors.append(error)
 
     threads = [threading.Thread(target=run, args=pair) for pair in zip(clients, loads, strict=True)]
     for thread in threads:
         thread.start()
     for thread in threads:
         thread.join()
-    if faults:
-        raise RunAborted(f"a load under CometBFT failed: {faults[0]}")
+    if errors:
+        raise RunAborted(f"a load under CometBFT failed: {errors[0]}")

@@ -47,25 +47,27 @@ def bench_growth(
         for kind in kinds:
             minimal = _command(kind, _minimal_size(kind), folder_path)
             measure_command(minimal, minimal)  # It may compile kernels.
-            before: tuple[int, Usage] | None = None
+            previous: tuple[int, Usage] | None = None
             for factor in factors:
                 size = DEFAULT_SIZES[kind] * factor
-                start, extra = _median_usage(_command(kind, size, folder_path), minimal)
+                startup, extra = _median_usage(_command(kind, size, folder_path), minimal)
                 row = {
                     "what": f"{kind}, {size:,}",
                     "kind": kind,
                     "size": size,
-                    "processor_seconds": start.seconds + extra.seconds,
-                    "memory_mb": start.megabytes + extra.megabytes,
+                    "processor_seconds": startup.seconds + extra.seconds,
+                    "memory_mb": startup.megabytes + extra.megabytes,
                     "exponent": None,
                     "memory_exponent": None,
                 }
-                if before is not None and before[0] > _minimal_size(kind):
-                    times = (size - _minimal_size(kind)) / (before[0] - _minimal_size(kind))
-                    for key, place in (("exponent", 0), ("memory_exponent", 1)):
-                        row[key] = _exponent(before[1][place], extra[place], start[place], times)
+                if previous is not None and previous[0] > _minimal_size(kind):
+                    size_ratio = (size - _minimal_size(kind)) / (previous[0] - _minimal_size(kind))
+                    for key, field in (("exponent", 0), ("memory_exponent", 1)):
+                        row[key] = _exponent(
+                            previous[1][field], extra[field], startup[field], size_ratio
+                        )
                 rows.append(row)
-                before = size, extra
+                previous = size, extra
                 progress(f"{row['what']}: {row['processor_seconds']:.1f} s of processor time")
     return rows
 
@@ -92,32 +94,35 @@ def _command(kind: str, size: int, folder_path: Path) -> list[str]:
 
 def _lines(kind: str, size: int) -> Iterator[str]:
     """Yield the lines of a deterministic input table."""
-    draw = np.random.Generator(np.random.PCG64(20261221))
+    generator = np.random.Generator(np.random.PCG64(20261221))
     if kind == "aggregate":
         yield "source,value,tier,lower,upper"
-        for row, value in enumerate(draw.gamma(4.0, 0.5, size).clip(0, 20).round(3).tolist()):
+        for row, value in enumerate(generator.gamma(4.0, 0.5, size).clip(0, 20).round(3).tolist()):
             yield f"m{row},{value},household,0,20"
     elif kind == "capacity":
         yield "device,capacity_kw,failure_probability"
-        sizes, chances = draw.choice([2, 3.5, 5, 7.5, 11], size), draw.choice([0.01, 0.05], size)
-        for row, device in enumerate(zip(sizes.tolist(), chances.tolist(), strict=True)):
+        sizes, probabilities = (
+            generator.choice([2, 3.5, 5, 7.5, 11], size),
+            generator.choice([0.01, 0.05], size),
+        )
+        for row, device in enumerate(zip(sizes.tolist(), probabilities.tolist(), strict=True)):
             yield f"d{row},{device[0]},{device[1]}"
     else:
         yield "participant,side,price,quantity"
-        is_buy = draw.random(size) < 0.5
-        prices = draw.normal(np.where(is_buy, 0.22, 0.18), 0.04).clip(0.01, 0.6).round(3)
-        amounts = draw.integers(1, 100, size) / 10
-        listed = zip(is_buy.tolist(), prices.tolist(), amounts.tolist(), strict=True)
-        for row, (buys, price, amount) in enumerate(listed):
+        is_buy = generator.random(size) < 0.5
+        prices = generator.normal(np.where(is_buy, 0.22, 0.18), 0.04).clip(0.01, 0.6).round(3)
+        amounts = generator.integers(1, 100, size) / 10
+        orders = zip(is_buy.tolist(), prices.tolist(), amounts.tolist(), strict=True)
+        for row, (buys, price, amount) in enumerate(orders):
             yield f"p{row},{'buy' if buys else 'sell'},{price},{amount}"
 
 
 def _median_usage(arguments: Sequence[str], minimal: Sequence[str]) -> tuple[Usage, Usage]:
     """Return the median usage of the minimal input, and the median extra of the real one."""
     runs = [measure_command(arguments, minimal)]
-    while sum(start.seconds + extra.seconds for start, extra in runs) < REPEATED_S:
+    while sum(startup.seconds + extra.seconds for startup, extra in runs) < REPEATED_S:
         runs.append(measure_command(arguments, minimal))
-    start, extra = (
+    startup, extra = (
         Usage(*map(median, zip(*usages, strict=True))) for usages in zip(*runs, strict=True)
     )
-    return start, extra
+    return startup, extra

@@ -1,4 +1,8 @@
-"""The ``dispatch`` benchmark: time, memory and cost of the schemes against central planning."""
+"""The ``dispatch`` benchmark: time, memory and cost of the schemes against central planning.
+
+A *scheme* is a method of coordinating the sites' day-ahead plans. In a result row, ``what`` is the
+label, ``ours`` is the measurement, and ``peer`` is that of the reference.
+"""
 
 import json
 import subprocess
@@ -32,7 +36,7 @@ def copies(scenario: Scenario, count: int) -> Scenario:
 
     root = [bus.name for bus in network.buses].index(slack)
     others = np.arange(len(network.buses)) != root
-    wide = Network(
+    replicated = Network(
         buses=(
             network.buses[root],
             *(
@@ -67,7 +71,7 @@ def copies(scenario: Scenario, count: int) -> Scenario:
     return replace(
         scenario,
         name=f"{scenario.name} x {count}",
-        network=wide,
+        network=replicated,
         devices=tuple(devices),
         load_p_mw=stack_copies(scenario.load_p_mw),
         load_q_mvar=stack_copies(scenario.load_q_mvar),
@@ -82,14 +86,14 @@ def measured(scenario: str, scheme: str, count: int) -> Row:
     from veilgrid.plan.day_plan import plan_cost
     from veilgrid.plan.schemes import SCHEMES
 
-    warm = open_scenario("six-bus").day()
+    warm_up_day = open_scenario("six-bus").day()
     with compiling():
-        SCHEMES[scheme](warm, Limits.of(warm.network), None, None)
+        SCHEMES[scheme](warm_up_day, Limits.of(warm_up_day.network), None, None)
     day = copies(open_scenario(scenario), count).day()
     limits = Limits.of(day.network)
-    begin = time.perf_counter()
+    started = time.perf_counter()
     outcome = SCHEMES[scheme](day, limits, None, None)
-    seconds = time.perf_counter() - begin
+    seconds = time.perf_counter() - started
     return {
         "sites": len(day.sites),
         "seconds": seconds,
@@ -103,8 +107,8 @@ def measured(scenario: str, scheme: str, count: int) -> Row:
 def in_child(scenario: str, scheme: str, count: int, timeout_s: float) -> Row | None:
     """Run :func:`measured` in a fresh process, so that its peak memory is its own."""
     code = (
-        "import json, sys; from veilgrid.bench.dispatch import measured; "
-        "print(json.dumps(measured(sys.argv[1], sys.argv[2], int(sys.argv[3]))))"
+        f"import json, sys; from {__name__} import {measured.__name__} as measure; "
+        "print(json.dumps(measure(sys.argv[1], sys.argv[2], int(sys.argv[3]))))"
     )
     try:
         process = subprocess.run(  # noqa: S603 - our own interpreter and code
@@ -136,15 +140,15 @@ def bench_dispatch(
     progress: Callable[[str], None],
 ) -> list[Row]:
     """Time each scheme against ``central`` at several sizes."""
-    feeder = len(open_scenario(scenario).network.buses) - 1
+    feeder_size = len(open_scenario(scenario).network.buses) - 1
     rows: list[Row] = []
     for size in sizes:
-        count = max(1, round(size / feeder))
+        count = max(1, round(size / feeder_size))
         peer = in_child(scenario, "central", count, timeout_s)
         if peer is None:
             progress(f"central took more than {timeout_s:.0f} s at {size} sites")
         reference = peer or {
-            "sites": count * feeder + 1,
+            "sites": count * feeder_size + 1,
             "seconds": None,
             "memory_mib": None,
             "cost": None,
@@ -165,7 +169,7 @@ def _row(scheme: str, ours: Row | None, peer: Row, timeout_s: float) -> Row:
     if ours is None:
         missing = {"ours": None, "ratio": None, "memory_mib": None, "iterations": None}
         return {**common, **memory, **missing, "gap": None, "status": f"over {timeout_s:.0f} s"}
-    known = ours["cost"] is not None and bool(peer["cost"])
+    has_costs = ours["cost"] is not None and bool(peer["cost"])
     return {
         **common,
         **memory,
@@ -173,6 +177,6 @@ def _row(scheme: str, ours: Row | None, peer: Row, timeout_s: float) -> Row:
         "ratio": peer["seconds"] and peer["seconds"] / ours["seconds"],
         "memory_mib": ours["memory_mib"],
         "iterations": ours["iterations"],
-        "gap": (ours["cost"] - peer["cost"]) / abs(peer["cost"]) if known else None,
+        "gap": (ours["cost"] - peer["cost"]) / abs(peer["cost"]) if has_costs else None,
         "status": ours["status"],
     }

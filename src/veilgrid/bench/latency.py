@@ -1,4 +1,10 @@
-"""Validate the latency model against sealed days with delays between their processes."""
+"""Validate the latency model against sealed days with delays between their processes.
+
+``sealed`` is the scheme in which MPC parties coordinate the day-ahead plan on secret shares.
+``trips`` is the number of one-way messages on the critical path, and the *wiring* is the mechanism
+that delays them. In a result row, ``what`` is the label, ``ours`` is the measurement, and ``peer``
+is that of the reference.
+"""
 
 from collections.abc import Callable
 from typing import Any
@@ -54,7 +60,7 @@ def predict_seconds(seconds: float, trips: int, round_trip_ms: float) -> float:
     round_trip_ms
         The round-trip time between any two processes.
     """
-    invariant(seconds >= 0.0 and trips >= 0, "time and messages are counted from zero")
+    invariant(seconds >= 0.0 and trips >= 0, "the time and the count are not negative")
     return seconds + trips * round_trip_ms / 2e3
 
 
@@ -88,17 +94,18 @@ def check_model(
     progress
         Called with a progress message after each run.
     """
-    rows, before = [], _run(day, parties, timeout_s, None).seconds
+    rows, seconds_before = [], _run(day, parties, timeout_s, None).seconds
     for round_trip_ms in round_trips_ms:
         run, link = _run_with_delay(day, parties, round_trip_ms, by=by, timeout_s=timeout_s)
-        after = _run(day, parties, timeout_s, None).seconds
-        rows.append(_row(len(day.sites), (before, after), run, link))
+        seconds_after = _run(day, parties, timeout_s, None).seconds
+        rows.append(_row(len(day.sites), (seconds_before, seconds_after), run, link))
         progress(
             f"{round_trip_ms:g} ms by {link['by']}: {run.seconds:.2f} s; on loopback before and "
-            f"after {before:.2f} and {after:.2f} s, {run.rounds} rounds, {run.trips} trips of "
+            f"after {seconds_before:.2f} and {seconds_after:.2f} s, "
+            f"{run.rounds} rounds, {run.trips} trips of "
             f"{link['round_trip_ms'] / 2:.3f} ms: the model says {rows[-1]['peer']:.2f} s"
         )
-        before = after
+        seconds_before = seconds_after
     return rows
 
 

@@ -1,4 +1,8 @@
-"""The ``ledger`` benchmark: validators as processes with mutual TLS and real journals."""
+"""The ``ledger`` benchmark: validators as processes with mutual TLS and real journals.
+
+A *load* is the sequence of requests that one client submits. In a result row, ``what`` is the
+label, ``ours`` is the measurement, and ``peer`` is that of the reference.
+"""
 
 import statistics
 from collections.abc import Callable
@@ -118,8 +122,8 @@ def bench_ledger(
 def _pbft_rows(
     requests: int, loads: list[tuple[str, list[Load]]], validators: int
 ) -> list[dict[str, Any]]:
-    replicas, (alone,) = _run_loads(validators, [Load(requests)])
-    times = [0.0, *alone.outcome_seconds]
+    replicas, (single_client,) = _run_loads(validators, [Load(requests)])
+    times = [0.0, *single_client.outcome_seconds]
     latencies_ms = [1e3 * (after - before) for before, after in pairwise(times)]
     rows = [
         {

@@ -3,6 +3,10 @@
 Inputs are generated from a public seed and placed at the parties as shares. Input agreement,
 validation and the computation are those of a real round. Receiving the clients' messages happens
 earlier and is not measured.
+
+A *round* is one execution of the market or capacity query. A *layout* defines the named parts of a
+client's input vector and the constraints that the parties check on shares. A party's *mailbox*
+collects its input shares.
 """
 
 import hashlib
@@ -81,7 +85,7 @@ def orders_of(count: int) -> tuple[Integers, Integers, npt.NDArray[np.bool_]]:
 
 
 def fleet_of(count: int) -> tuple[Bins, Integers, FailureModel]:
-    """Return bins, devices' inputs and their history under sixteen scenarios."""
+    """Return the bins, the devices' inputs and a failure model with sixteen scenarios."""
     generator = np.random.Generator(np.random.PCG64(7))
     bins = bins_of(2.0, 12.0)
     base_probability = generator.choice([0.005, 0.01, 0.02, 0.03, 0.05, 0.08], count)
@@ -112,21 +116,21 @@ def answer(
     """Return the public result of a round, which is the same on shares and in cleartext."""
     if work.kind == "market":
         weights = np.ones(work.count, np.int64)
-        done = yield from trade(mpc, batch, groups_of(work.count), weights, UNIFORM)
-        unpadded = hashlib.sha256(_without_pads(mpc, work, done.padded)).hexdigest()
-        flags = [f"{owner} {' '.join(kinds)}" for owner, kinds in sorted(done.kinds.items())]
-        return [done.price.low, done.price.high, done.price.volume, flags, unpadded]
+        output = yield from trade(mpc, batch, groups_of(work.count), weights, UNIFORM)
+        unpadded = hashlib.sha256(_without_pads(mpc, work, output.padded)).hexdigest()
+        flags = [f"{owner} {' '.join(kinds)}" for owner, kinds in sorted(output.kinds.items())]
+        return [output.price.low, output.price.high, output.price.volume, flags, unpadded]
     if work.kind == "prices":
         _, _, is_buy = orders_of(work.count)
         cleared = yield from clear(mpc, batch, is_buy, np.ones(work.count, np.int64), UNIFORM)
         return [cleared.low, cleared.high, cleared.volume]
-    bins, _, history = _fleet(work.count)
+    bins, _, failure_model = _fleet(work.count)
     classes = _classes(work.count)
     sums = tally(batch, classes, np.arange(len(batch.names)), work.count)
     if previous is not None:
         # The same devices send again, so their old inputs are subtracted and the new ones added.
         sums = previous.plus(sums, -1).plus(sums)
-    result = yield from saddlepoint_capacity(mpc, sums, bins, history, classes, CONFIDENCE)
+    result = yield from saddlepoint_capacity(mpc, sums, bins, failure_model, classes, CONFIDENCE)
     return [result.mean_kw, result.capacity_kw, result.certified_kw, result.cvar_kw]
 
 
@@ -136,8 +140,8 @@ def groups_of(count: int) -> Groups:
     owners = np.arange(count)
     pairs = min(int(is_buy.sum()), int((~is_buy).sum()), count // 20)
     owners[np.flatnonzero(~is_buy)[:pairs]] = np.flatnonzero(is_buy)[:pairs]
-    able = np.where(owners % 4 == 0, 2**QUANTITY_BITS - 1, -1)
-    return Groups(owners, is_buy, able)
+    capabilities = np.where(owners % 4 == 0, 2**QUANTITY_BITS - 1, -1)
+    return Groups(owners, is_buy, capabilities)
 
 
 def pads_of(count: int) -> Words:
@@ -159,8 +163,8 @@ _FLEET_CACHE: dict[int, tuple[Bins, Integers, FailureModel, list[Classes]]] = {}
 
 def _fleet(count: int) -> tuple[Bins, Integers, FailureModel]:
     if count not in _FLEET_CACHE:
-        bins, inputs, history = fleet_of(count)
-        _FLEET_CACHE[count] = (bins, inputs, history, history.classes())
+        bins, inputs, failure_model = fleet_of(count)
+        _FLEET_CACHE[count] = (bins, inputs, failure_model, failure_model.classes())
     return _FLEET_CACHE[count][:3]
 
 
@@ -180,7 +184,7 @@ def expected(work: MarketWorkload) -> list[Any]:
 
 
 def _fleet_tally(mpc: Mpc, work: MarketWorkload, party: int | None) -> Tally | None:
-    """Return the tally of the whole fleet that a refresh starts from."""
+    """Return the sums over the whole fleet that a refresh starts from."""
     if work.kind != "refresh":
         return None
     bins, inputs, _ = _fleet(work.count)
@@ -205,10 +209,10 @@ def program_of(work: MarketWorkload, mailbox: BulkMailbox) -> Program:
     previous: list[Tally | None] = []
     if work.kind == "refresh":
         keys = derive_keys(mailbox.n, mailbox.degree, b"kept")
-        holder = Engine(
+        engine = Engine(
             keyring_of(mailbox.party, mailbox.n, mailbox.degree, keys, b""), lambda: bytes(32)
         )
-        previous.append(_fleet_tally(holder, work, mailbox.party))
+        previous.append(_fleet_tally(engine, work, mailbox.party))
 
     def program(mpc: Engine) -> Steps[list[Any]]:
         batch = yield from bulk_intake(mpc, mailbox)

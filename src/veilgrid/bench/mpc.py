@@ -1,4 +1,8 @@
-"""The ``mpc`` benchmark: MPC primitives between processes, against MPyC."""
+"""The ``mpc`` benchmark: MPC primitives between processes, against MPyC.
+
+In a result row, ``what`` is the label, ``ours`` is the measurement, and ``peer`` is that of the
+reference.
+"""
 
 import json
 import subprocess
@@ -41,12 +45,12 @@ async def main():
         weights = np.arange(count) % 1000 + 1
         result = await mpc.output(mpc.np_sum(a * weights))
     seconds = time.perf_counter() - started
-    octets = sum(p.protocol.nbytes_sent for p in mpc.parties if p.pid != mpc.pid)
+    byte_count = sum(p.protocol.nbytes_sent for p in mpc.parties if p.pid != mpc.pid)
     await mpc.shutdown()
     if mpc.pid == 0:
         import resource
         peak = resource.getrusage(resource.RUSAGE_SELF).ru_maxrss * 1024
-        print("RESULT", json.dumps({"seconds": seconds, "octets": octets, "peak": peak}))
+        print("RESULT", json.dumps({"seconds": seconds, "bytes": byte_count, "peak": peak}))
 mpc.run(main())
 """
 
@@ -84,8 +88,8 @@ def bench_mpc(
                     "count": count,
                     "parties": n,
                     "degree": (n - 1) // 2,
-                    "ours_megabytes": ours["octets"] / 1e6,
-                    "peer_megabytes": peer["octets"] / 1e6 if peer else None,
+                    "ours_megabytes": ours["bytes"] / 1e6,
+                    "peer_megabytes": peer["bytes"] / 1e6 if peer else None,
                     "ours_processor_seconds": ours["processor_seconds"],
                     "ours_peak_megabytes": ours["peak"] / 1e6,
                     "peer_peak_megabytes": peer["peak"] / 1e6 if peer else None,
@@ -120,7 +124,7 @@ def measured(workload: Workload, n: int) -> dict[str, float]:
             raise RunAborted(f"{workload.kind} with {n} parties: {reason}")
     return {
         "seconds": max(result.seconds - sum(result.outcome_seconds[:-1]) for result in results),
-        "octets": max(result.octets_sent for result in results),
+        "bytes": max(result.octets_sent for result in results),
         "peak": max(result.peak_memory_octets for result in results),
         "processor_seconds": max(result.processor_seconds for result in results),
         "rounds": results[0].outcomes[-1]["round_count"],

@@ -133,16 +133,16 @@ class Namespaces:
 
     def delay(self, delay_s: float) -> None:
         """Set the one-way delay of links that were created without one."""
-        invariant(not self._by_kernel, "only own links change their delay")
+        invariant(not self._by_kernel, "a netem delay cannot be changed")
         self._delay_s = delay_s
 
     def round_trip_s(self) -> float:
         """Measure the median round-trip time of a few bytes between the first two processes."""
-        here, there = self._nodes[:2]
-        with self.inside(there), socket.create_server((self.host(there), 0)) as server:
+        client_node, server_node = self._nodes[:2]
+        with self.inside(server_node), socket.create_server((self.host(server_node), 0)) as server:
             port = server.getsockname()[1]
-            with self.inside(here):
-                client = socket.create_connection((self.host(there), port), timeout=10)
+            with self.inside(client_node):
+                client = socket.create_connection((self.host(server_node), port), timeout=10)
             connection, _ = server.accept()
         with client, connection:
             for endpoint in (client, connection):
@@ -176,14 +176,16 @@ class Namespaces:
         try:
             fcntl.ioctl(device, _TUN_SET_INTERFACE, struct.pack("16sH22x", _DEVICE, _FLAGS))
             fcntl.ioctl(device, _TUN_SET_OFFLOAD, _OFFLOAD)
-            with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as tool:
+            with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as control_socket:
                 for request, address in ((_SET_ADDRESS, host), (_SET_MASK, "255.255.0.0")):
                     ifreq = struct.pack(
                         "16sHH4s8x", _DEVICE, socket.AF_INET, 0, socket.inet_aton(address)
                     )
-                    fcntl.ioctl(tool, request, ifreq)
+                    fcntl.ioctl(control_socket, request, ifreq)
                 for name in (_DEVICE, b"lo"):
-                    fcntl.ioctl(tool, _SET_FLAGS, struct.pack("16sH22x", name, _UP_AND_RUNNING))
+                    fcntl.ioctl(
+                        control_socket, _SET_FLAGS, struct.pack("16sH22x", name, _UP_AND_RUNNING)
+                    )
         except OSError as error:
             os.close(device)
             raise SetupError(f"cannot make a TUN device ({error.strerror}); {_RIGHTS}") from None
@@ -204,10 +206,10 @@ class Namespaces:
         return process.returncode == 0
 
     def _close(self) -> None:
-        for number in (*self._namespaces.values(), *self._devices.values()):
-            os.close(number)
-        for number in (self._home, self._stop, self._stopping):
-            os.close(number)
+        for descriptor in (*self._namespaces.values(), *self._devices.values()):
+            os.close(descriptor)
+        for descriptor in (self._home, self._stop, self._stopping):
+            os.close(descriptor)
         self._namespaces.clear()
         self._devices.clear()
 

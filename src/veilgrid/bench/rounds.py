@@ -1,4 +1,8 @@
-"""The ``capacity`` and ``market`` benchmarks, run on a committee of processes."""
+"""The ``capacity`` and ``market`` benchmarks, run on a committee of processes.
+
+A *round* is one execution of the query. In a result row, ``ours`` is the time on shares and
+``peer`` the time in cleartext.
+"""
 
 from typing import Any, Final
 

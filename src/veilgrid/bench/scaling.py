@@ -61,18 +61,18 @@ def bench_growth(
     rows: list[dict[str, Any]] = [start_up(is_cold=True), start_up(is_cold=False)]
     for kind, n, counts in sizes:
         for count in counts:
-            ours = measured(Workload(kind, count, (n - 1) // 2), n)
-            progress(f"{count} {kind}, {n} parties: {ours['seconds']:.2f} s")
+            measurement = measured(Workload(kind, count, (n - 1) // 2), n)
+            progress(f"{count} {kind}, {n} parties: {measurement['seconds']:.2f} s")
             rows.append(
                 {
                     "what": kind,
                     "parties": n,
                     "count": count,
-                    "seconds": ours["seconds"],
-                    "megabytes": ours["octets"] / 1e6,
-                    "rounds": int(ours["rounds"]),
-                    "peak_megabytes": ours["peak"] / 1e6,
-                    "processor_seconds": ours["processor_seconds"],
+                    "seconds": measurement["seconds"],
+                    "megabytes": measurement["bytes"] / 1e6,
+                    "rounds": int(measurement["rounds"]),
+                    "peak_megabytes": measurement["peak"] / 1e6,
+                    "processor_seconds": measurement["processor_seconds"],
                 }
             )
     return rows
@@ -91,10 +91,10 @@ def start_up(*, is_cold: bool) -> dict[str, Any]:
         environment = dict(os.environ)
         if is_cold:
             environment["NUMBA_CACHE_DIR"] = folder
-        began = time.perf_counter()
+        started = time.perf_counter()
         with Deployment(specs_of(workload, 3), environment=environment) as deployment:
             deployment.start(300)
-            seconds = time.perf_counter() - began
+            seconds = time.perf_counter() - started
             deployment.wait(60)
             results = deployment.stop()
     return {
@@ -151,30 +151,30 @@ def update_page(
     """
     begin, end = marks
     text = page.read_text(encoding="utf-8") if page.exists() else ""
-    head, is_begun, rest = text.partition(begin)
-    _, is_ended, tail = rest.partition(end)
-    if not (is_begun and is_ended):
-        problem = "the page has no markers for this growth"
+    before, has_begin, rest = text.partition(begin)
+    _, has_end, after = rest.partition(end)
+    if not (has_begin and has_end):
+        problem = "the page has no markers for this benchmark"
         raise InputError([Finding(str(page), problem, f"add {begin} and {end}")])
     path = page.parent / "img" / picture
     path.parent.mkdir(exist_ok=True)
     write_file(path, svg)
-    shown = f"![Seconds, megabytes and rounds against the amount of work](img/{picture})"
-    parts = (begin, shown, markdown, describe_load(), end)
-    write_file(page, head + "\n\n".join(parts) + tail)
+    image_link = f"![Seconds, megabytes and rounds against the amount of work](img/{picture})"
+    parts = (begin, image_link, markdown, describe_load(), end)
+    write_file(page, before + "\n\n".join(parts) + after)
     return [page, path]
 
 
 def describe_load() -> str:
     """Describe the other load on the machine during the measurement."""
-    busy = os.getloadavg()[2]
+    load_average = os.getloadavg()[2]
     return (
         f"Measured on {os.cpu_count()} processors; load average of the last 15 minutes "
-        f"{busy:.1f}, of which the measured processes are a part."
+        f"{load_average:.1f}, of which the measured processes are a part."
     )
 
 
-# -- picture --------------------------------------------------------------------------------------
+# -- chart -- --------------------------------------------------------------------------------------
 
 
 def plot_svg(rows: Sequence[dict[str, Any]], x_label: str = COUNTED) -> str:
@@ -186,9 +186,9 @@ def plot_svg(rows: Sequence[dict[str, Any]], x_label: str = COUNTED) -> str:
         f'font-family="sans-serif" font-size="11">',
         f'<rect width="{width}" height="{height}" fill="#ffffff"/>',
     ]
-    for place, (key, title, _) in enumerate(_PANELS):
-        parts += _panel(lines, key, title, _GAP + place * (_WIDTH + _GAP), 30)
-        middle = _GAP + place * (_WIDTH + _GAP) + _WIDTH / 2
+    for index, (key, title, _) in enumerate(_PANELS):
+        parts += _panel(lines, key, title, _GAP + index * (_WIDTH + _GAP), 30)
+        middle = _GAP + index * (_WIDTH + _GAP) + _WIDTH / 2
         parts.append(f'<text x="{middle}" y="{_HEIGHT + 64}" text-anchor="middle">{x_label}</text>')
     parts += _legend(lines, _GAP, _HEIGHT + 80)
     return "\n".join([*parts, "</svg>", ""])
@@ -244,8 +244,8 @@ def _series(rows: Sequence[dict[str, Any]]) -> list[tuple[str, int]]:
 
 def _legend(rows: Sequence[dict[str, Any]], left: int, top: int) -> list[str]:
     parts = []
-    for place, (kind, n) in enumerate(_series(rows)):
-        x, y = left + (place // 3) * 220, top + (place % 3) * 16
+    for index, (kind, n) in enumerate(_series(rows)):
+        x, y = left + (index // 3) * 220, top + (index % 3) * 16
         parts.append(
             f'<path d="M{x} {y}h28" stroke="{_COLOURS[n]}" stroke-width="1.6" '
             f'stroke-dasharray="{_DASHES[kind]}"/>'

@@ -1,4 +1,8 @@
-"""A plot and a table of how a round's cost grows with the number of inputs [docs/benchmarks.md]."""
+"""A plot and a table of how a round's cost grows with the number of inputs [docs/benchmarks.md].
+
+A *round* is one execution of an analytics query, whereas the column ``rounds`` counts communication
+rounds.
+"""
 
 from collections.abc import Callable, Sequence
 from pathlib import Path
@@ -35,7 +39,7 @@ def bench_growth(
     Raises
     ------
     RunAborted
-        A result differs from the same computation on plain numbers.
+        A result differs from the same computation in cleartext.
     """
     rows = []
     for kind, n, counts in sizes:

@@ -1,4 +1,9 @@
-"""The ``sealed`` benchmark: a whole day on processes, against schemes that see the data."""
+"""The ``sealed`` benchmark: a whole day on processes, against schemes that see the data.
+
+``sealed`` is the scheme in which MPC parties coordinate the day-ahead plan on secret shares.
+``trips`` is the number of one-way messages on the critical path. In a result row, ``what`` is the
+label, ``ours`` is the measurement, and ``peer`` is that of the reference.
+"""
 
 from collections.abc import Callable
 from typing import Any
@@ -32,12 +37,12 @@ def bench_sealed(
     """
     if round_trips_ms:
         check_rights(delay_by)
-    opened = open_scenario(scenario)
-    feeder = len(opened.network.buses) - 1
+    base_scenario = open_scenario(scenario)
+    feeder_size = len(base_scenario.network.buses) - 1
     rows: list[Row] = []
     for size in sizes:
-        count = max(1, round(size / feeder))
-        day = copies(opened, count).day()
+        count = max(1, round(size / feeder_size))
+        day = copies(base_scenario, count).day()
         run = run_sealed(
             day,
             Limits.of(day.network),
@@ -61,8 +66,8 @@ def bench_sealed(
             "memory_mib": run.peak_megabytes * 1e6 / 2**20,
             "processor_seconds": list(run.processor_seconds),
         }
-        for place, milliseconds in ROUND_TRIPS_MS.items():
-            ours[f"{place}_seconds"] = predict_seconds(run.seconds, run.trips, milliseconds)
+        for network_kind, milliseconds in ROUND_TRIPS_MS.items():
+            ours[f"{network_kind}_seconds"] = predict_seconds(run.seconds, run.trips, milliseconds)
         progress(f"sealed, {len(day.sites)} sites: {plan.status}")
         rows += _peer_rows(scenario, peers, count, ours, timeout_s)
         if round_trips_ms:

@@ -1,4 +1,10 @@
-"""The shared configuration of a committee: its queries, sources and schedule."""
+"""The shared configuration of a committee: its queries, sources and schedule.
+
+A *source* is a meter or device that submits a reading, and a *round* is one execution of a query on
+one reading per source. A source's *tier* is its kind of operator (TSO, DSO, aggregator or
+household), which sets its base weight. In options, files and JSON, a query is called ``question``.
+A committee has one unnamed query or several named ones.
+"""
 
 import tomllib
 from collections.abc import Mapping, Sequence
@@ -36,7 +42,7 @@ class SourceEntry(msgspec.Struct, frozen=True, kw_only=True):
     Attributes
     ----------
     invitation : 64 hexadecimal digits
-        The public key of its invitation, which certifies the key that the source generates.
+        The public key of its credential file, which certifies the key that the source generates.
     failure : (scenario,), 0..1
         For ``capacity``: its failure probability in each scenario.
     """
@@ -148,12 +154,12 @@ class NamedQuestion(QuestionTable, frozen=True, kw_only=True):
 
     def takes(self, source: SourceEntry) -> bool:
         """Return whether a source takes part."""
-        is_open = not self.tiers and not self.sources
-        return is_open or source.tier in self.tiers or source.name in self.sources
+        is_unrestricted = not self.tiers and not self.sources
+        return is_unrestricted or source.tier in self.tiers or source.name in self.sources
 
 
 class QuestionsFile(msgspec.Struct, frozen=True, kw_only=True):
-    """The contents of a ``committee.toml`` with several queries."""
+    """The contents of a ``committee.toml`` with several queries, one per ``[[question]]`` table."""
 
     format: int
     question: tuple[NamedQuestion, ...]
@@ -235,10 +241,10 @@ def agreed_on(
 ) -> dict[str, "Agreed"]:
     """Return the shared configuration of each query."""
     by_name = {}
-    for question, file in questions.items():
-        name = scoped(committee, question)
-        terms = Terms(name.encode(), tuple(party_names), degree, degree_min)
-        by_name[question] = Agreed(name, file, terms, question)
+    for query_name, file in questions.items():
+        name = scoped(committee, query_name)
+        mpc_parameters = Terms(name.encode(), tuple(party_names), degree, degree_min)
+        by_name[query_name] = Agreed(name, file, mpc_parameters, query_name)
     return by_name
 
 
@@ -275,7 +281,7 @@ class Agreed:
         InputError
             The bounds are invalid, or the requested noise cannot be sampled.
         """
-        file, terms = self.file, self.terms
+        file, mpc_parameters = self.file, self.terms
         if file.function == CAPACITY:
             return _capacity_of(file)
         if file.function == MARKET:
@@ -293,10 +299,12 @@ class Agreed:
         )
         if file.epsilon is None:
             return AggregateQuery(file.question(), sources)
-        where = CommitteeConfig(parties=len(terms.parties), degree=terms.degree)
+        committee = CommitteeConfig(
+            parties=len(mpc_parameters.parties), degree=mpc_parameters.degree
+        )
         releases = releases_per_day(file.every_s)
         return NoisyAggregateQuery(
-            file.question(), sources, where, file.epsilon, file.delta, releases
+            file.question(), sources, committee, file.epsilon, file.delta, releases
         )
 
     @cached_property

@@ -1,4 +1,10 @@
-"""Validation of ``committee.toml``, which reports all errors at once."""
+"""Validation of ``committee.toml``, which reports all errors at once.
+
+A *source* is a meter or device that submits a reading. A source's *tier* is its kind of operator
+(TSO, DSO, aggregator or household), which sets its base weight. In options, files and JSON, a query
+is called ``question``. The key ``learns`` enables reputation weights, and ``chances`` holds the
+probabilities of the failure scenarios.
+"""
 
 import re
 from collections.abc import Iterator, Sequence
@@ -51,18 +57,18 @@ def _check_query_names(file: QuestionsFile, where: str) -> Iterator[Finding]:
     if not file.question:
         yield Finding(f"{where}, key question", "has no entry")
     names = [query.name for query in file.question]
-    known = {entry.name for entry in file.source}
+    source_names = {entry.name for entry in file.source}
     for query in file.question:
-        here = f"{where}, question {query.name[:40]}"
+        location = f"{where}, question {query.name[:40]}"
         if not _NAME.fullmatch(query.name):
             advice = "at most 40 letters, digits, - and _"
-            yield Finding(f"{here}, key name", f"is {query.name[:80]!r}", advice)
+            yield Finding(f"{location}, key name", f"is {query.name[:80]!r}", advice)
         if names.count(query.name) > 1:
-            yield Finding(here, "is listed twice")
+            yield Finding(location, "is listed twice")
         for tier in sorted(set(query.tiers) - set(TIERS)):
-            yield Finding(f"{here}, key tiers", f"has {tier!r}", f"one of {', '.join(TIERS)}")
-        for name in sorted(set(query.sources) - known):
-            yield Finding(f"{here}, key sources", f"has {name[:80]!r}, which is not a source")
+            yield Finding(f"{location}, key tiers", f"has {tier!r}", f"one of {', '.join(TIERS)}")
+        for name in sorted(set(query.sources) - source_names):
+            yield Finding(f"{location}, key sources", f"has {name[:80]!r}, which is not a source")
 
 
 def _check_query(file: CommitteeFile, where: str) -> Iterator[Finding]:
@@ -82,7 +88,9 @@ def _check_query(file: CommitteeFile, where: str) -> Iterator[Finding]:
         yield Finding(f"{where}, key source", problem)
     for key in QuestionTable.__struct_fields__:
         if getattr(file, key) and not is_for(key, file.function):
-            yield Finding(f"{where}, key {key}", f"is not for {file.function}", "leave it out")
+            yield Finding(
+                f"{where}, key {key}", f"does not apply to {file.function}", "leave it out"
+            )
     if file.function == CAPACITY:
         yield from _check_capacity(file, where)
     elif file.function == MARKET:
@@ -94,7 +102,7 @@ def _check_query(file: CommitteeFile, where: str) -> Iterator[Finding]:
 def is_for(key: str, function: str) -> bool:
     """Return whether a key of a query applies to a function."""
     if key == "hold_s":
-        return function != MARKET  # An order's one-time pad can hide only one award.
+        return function != MARKET  # An order's one-time pad can hide only one allocation.
     if key in _AGGREGATE_KEYS:
         return function not in _FUNCTION_KEYS
     return all(key not in keys or function == owner for owner, keys in _FUNCTION_KEYS.items())
@@ -115,8 +123,8 @@ def _check_aggregate(file: CommitteeFile, where: str) -> Iterator[Finding]:
         file.question()
     except InputError as error:
         for finding in error.findings:
-            here = f"{where}, key {finding.where.removeprefix('--')}"
-            yield Finding(here, finding.problem, finding.advice)
+            location = f"{where}, key {finding.where.removeprefix('--')}"
+            yield Finding(location, finding.problem, finding.advice)
 
 
 def _check_capacity(file: CommitteeFile, where: str) -> Iterator[Finding]:
@@ -126,17 +134,19 @@ def _check_capacity(file: CommitteeFile, where: str) -> Iterator[Finding]:
         yield Finding(f"{where}, key confidence", f"is {file.confidence:g}", "0.5 … 0.9999")
     if file.step is not None and not file.step > 0:
         yield Finding(f"{where}, key step", f"is {file.step:g}", "above 0")
-    chances, count = file.chances, len(file.chances)
+    probabilities, count = file.chances, len(file.chances)
     if not 1 <= count <= SCENARIO_COUNT_MAX or count != len(file.scenarios):
         problem = f"has {count} numbers for {len(file.scenarios)} scenarios"
         yield Finding(f"{where}, key chances", problem, f"one each, at most {SCENARIO_COUNT_MAX}")
-    elif min(chances) < 0 or abs(sum(chances) - 1) > 1e-9:
-        yield Finding(f"{where}, key chances", f"add up to {sum(chances):g}", "they must sum to 1")
+    elif min(probabilities) < 0 or abs(sum(probabilities) - 1) > 1e-9:
+        yield Finding(
+            f"{where}, key chances", f"add up to {sum(probabilities):g}", "they must sum to 1"
+        )
     for source in file.source:
-        is_probable = all(0 <= chance <= 1 for chance in source.failure)
-        if len(source.failure) != count or not is_probable:
+        are_probabilities = all(0 <= probability <= 1 for probability in source.failure)
+        if len(source.failure) != count or not are_probabilities:
             advice = "give one probability for each scenario"
-            yield Finding(f"{where}, {source.name[:40]}, key failure", "does not fit", advice)
+            yield Finding(f"{where}, {source.name[:40]}, key failure", "is invalid", advice)
 
 
 def _check_market(file: CommitteeFile, where: str) -> Iterator[Finding]:
@@ -154,18 +164,20 @@ def _check_market(file: CommitteeFile, where: str) -> Iterator[Finding]:
 def _check_sources(sources: Sequence[SourceEntry], where: str) -> Iterator[Finding]:
     seen: set[str] = set()
     for number, source in enumerate(sources, 1):
-        here = f"{where}, source {number} ({source.name[:40]})"
+        location = f"{where}, source {number} ({source.name[:40]})"
         if source.name in seen:
-            yield Finding(here, "is listed twice")
+            yield Finding(location, "is listed twice")
         if source.tier not in TIERS:
-            yield Finding(f"{here}, key tier", f"is {source.tier!r}", f"one of {', '.join(TIERS)}")
+            yield Finding(
+                f"{location}, key tier", f"is {source.tier!r}", f"one of {', '.join(TIERS)}"
+            )
         if not np.isfinite([source.lower, source.upper]).all() or source.lower > source.upper:
             problem = f"lower bound {source.lower:g}, upper bound {source.upper:g}"
-            yield Finding(here, problem, "both are numbers, the lower one first")
+            yield Finding(location, problem, "both are numbers, the lower one first")
         if source.baseline is not None and not 0 < source.baseline < np.inf:
-            yield Finding(f"{here}, key baseline", f"is {source.baseline:g}, must be above 0")
+            yield Finding(f"{location}, key baseline", f"is {source.baseline:g}, must be above 0")
         if source.reliability is not None and not 0 <= source.reliability <= 1:
-            yield Finding(f"{here}, key reliability", f"is {source.reliability:g}", "0 to 1")
+            yield Finding(f"{location}, key reliability", f"is {source.reliability:g}", "0 to 1")
         if not _HEX_KEY.fullmatch(source.invitation):
-            yield Finding(f"{here}, key invitation", "is not 64 hexadecimal digits")
+            yield Finding(f"{location}, key invitation", "is not 64 hexadecimal digits")
         seen.add(source.name)

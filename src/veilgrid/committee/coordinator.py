@@ -4,6 +4,17 @@ It sees who sends and when, and the results, but no reading: the messages that i
 secret-shared and carry a MAC for each party. A
 :class:`~veilgrid.mpc.session.coordinator.RoundCoordinator` runs the rounds of one interval.
 Evidence against parties is carried over from one interval to the next.
+
+A *source* is a meter or device that submits a reading, and a *round* is one execution of a query on
+one reading per source. The *members* of a round are the parties that compute it, and a call starts
+it. ``degree`` is the degree of the Shamir sharing, and thus the number of parties that may be
+corrupt. With ``hold_s``, a reading is *held*: the parties reuse it in later rounds until it is
+replaced or expires.
+
+The coordinator is a state machine without I/O: it returns effects, of which ``Decide`` hands an
+outcome to the surrounding process. A *ticket* identifies the HTTP request that waits for a
+response. The response ``again`` asks a source to send in the next round, and ``figure`` carries the
+signed result.
 """
 
 from collections.abc import Mapping, Sequence
@@ -151,8 +162,8 @@ class CommitteeCoordinator:
                 # A party that has the keys confirms them again.
                 return [
                     effect
-                    for joined in self._joined.values()
-                    for effect in self._forward_keys(joined)
+                    for source_keys in self._joined.values()
+                    for effect in self._forward_keys(source_keys)
                 ]
             case TimerFired(name) if name.startswith(_WINDOW):
                 return self._close(int(name.removeprefix(_WINDOW)))
@@ -175,13 +186,13 @@ class CommitteeCoordinator:
 
     def _on_message(self, party_index: int, event: Received, message: Any) -> list[Effect]:
         match message:
-            case Entry() as entry:
-                return self._on_entry(party_index, entry)
-            case Admitted() as admitted:
-                return self._on_admitted(party_index, admitted)
-            case PartyFigure() as found:
-                return self._on_party_result(party_index, found)
-            case Present(named, last) if named == party_index:
+            case Entry() as participation:
+                return self._on_entry(party_index, participation)
+            case Admitted() as reply:
+                return self._on_admitted(party_index, reply)
+            case PartyFigure() as signed:
+                return self._on_party_result(party_index, signed)
+            case Present(claimed_index, last) if claimed_index == party_index:
                 self._present[party_index] = max(last, self._present.get(party_index, 0))
             case RoundVerdict():
                 pass
@@ -193,28 +204,31 @@ class CommitteeCoordinator:
 
     def _begin(self, time_s: int) -> list[Effect]:
         """Start the round of an interval, unless that of an earlier one is still running."""
-        before: list[Effect] = []
+        failure_effects: list[Effect] = []
         if self._caller is not None:
             if self._caller.call is not None:
                 # If that round fails, it is repeated for this interval: its readings are fresh, and
-                # parties enter no round of a time that has passed.
+                # the parties reject a round for a past interval.
                 can_wait = self._held is not None and not self._is_behind(self._caller.call.number)
                 self._time_s = time_s
                 if can_wait:
                     return []
                 reason = "an interval has ended while the round of an earlier one still runs"
                 return [Decide(Failed(time_s, reason, is_final=False))]
-            before = [Decide(Failed(self._time_s, "too few parties are there"))]
+            failure_effects = [Decide(Failed(self._time_s, "too few parties are available"))]
         self._time_s = time_s
         last_number = max((called.call.number for called in self._former), default=0)
         number = max(last_number + 1, self._budget.first_number(time_s))
         if not self._budget.allows(time_s, number):
             self._caller = None
-            return [*before, Decide(Failed(time_s, "the privacy budget of the day is spent"))]
+            return [
+                *failure_effects,
+                Decide(Failed(time_s, "the privacy budget of the day is spent")),
+            ]
         self._failures = [
             failure for failure in self._failures if not self._is_settled(failure, number)
         ]
-        timing = self._timing
+        timeouts = self._timing
         self._caller = RoundCoordinator(
             self.me,
             self._agreed.terms,
@@ -225,17 +239,17 @@ class CommitteeCoordinator:
                 *(Concluded(failure) for failure in self._failures),
                 *(Present(party_index, last) for party_index, last in self._present.items()),
             ],
-            resend_ns=timing.patience_ns,
-            patience_ns=timing.verdicts_ns,
+            resend_ns=timeouts.patience_ns,
+            patience_ns=timeouts.verdicts_ns,
             first_number=lambda: self._budget.first_number(self._time_s),
         )
-        return [*before, *self._translate_effects(self._caller.handle(TimerFired(START)))]
+        return [*failure_effects, *self._translate_effects(self._caller.handle(TimerFired(START)))]
 
     def _has_room(self, time_s: int) -> bool:
-        """Return whether a further round ends before that of the present interval is due."""
+        """Return whether a further round ends before that of the current interval is due."""
         file = self._agreed.file
-        left_s = file.every_s - time_s % file.every_s
-        return self._caller is None and left_s > ROUND_WINDOWS * file.window_s
+        remaining_s = file.every_s - time_s % file.every_s
+        return self._caller is None and remaining_s > ROUND_WINDOWS * file.window_s
 
     def _is_settled(self, report: RoundReport, number: int) -> bool:
         """Return whether a failed round no longer affects who computes round ``number``."""
@@ -244,13 +258,14 @@ class CommitteeCoordinator:
         if report.exclusion is None:
             return True
         faulty, cheated = faults(report.exclusion)
-        are_back = all(self._present.get(party, -1) >= report.number for party in faulty)
-        return not cheated and (are_back or has_expired(report.number, number))
+        have_reconnected = all(self._present.get(party, -1) >= report.number for party in faulty)
+        return not cheated and (have_reconnected or has_expired(report.number, number))
 
     def _learn(self, report: RoundReport) -> None:
+        """Remember a failed round, so that the next one can avoid the parties at fault."""
         # A party can also spoil a round by not admitting sources, so that too few readings count.
-        is_spoilt = report.kind == "refused" and self._lacks_receipts(report)
-        if is_spoilt or report.kind not in ("finished", "refused"):
+        is_sabotaged = report.kind == "refused" and self._lacks_receipts(report)
+        if is_sabotaged or report.kind not in ("finished", "refused"):
             self._failures.append(msgspec.structs.replace(report, task=_TRIED))
 
     def _lacks_receipts(self, report: RoundReport) -> bool:
@@ -258,32 +273,32 @@ class CommitteeCoordinator:
         parties = self._agreed.terms.parties
         members = tuple(parties.index(NodeId(name)) + 1 for name in report.members)
         return any(
-            together == members and len(receipts) < len(members)
-            for (together, _), receipts in self._admitted.items()
+            group == members and len(receipts) < len(members)
+            for (group, _), receipts in self._admitted.items()
         )
 
     def _translate_effects(self, effects: Sequence[Effect]) -> list[Effect]:
         """Return the round coordinator's effects, plus the resulting replies and log records."""
-        out: list[Effect] = []
+        translated: list[Effect] = []
         for effect in effects:
             match effect:
                 case Send(_, Close()):
                     continue  # The service continues with the next round.
                 case Send(to, Call(number=number)) if not self._is_present(number):
-                    out.append(Send(to, RollCall(number)))
+                    translated.append(Send(to, RollCall(number)))
                     continue
                 case Decide(CommitteeReport() as report):
-                    out += self._ended(report)
+                    translated += self._ended(report)
                     continue
-            out.append(effect)
+            translated.append(effect)
             match effect:
                 case Persist(Called(call) as called):
                     self._former = [called]
-                    out += self._on_called(call)
+                    translated += self._on_called(call)
                 case Persist(Concluded(round_report)):
                     self._learn(round_report)
-                    out += self._on_concluded(round_report)
-        return out
+                    translated += self._on_concluded(round_report)
+        return translated
 
     def _is_present(self, number: int) -> bool:
         """Return whether a round is the running one, as opposed to one that a party missed."""
@@ -291,16 +306,16 @@ class CommitteeCoordinator:
         return call is not None and call.number == number
 
     def _on_called(self, call: Call) -> list[Effect]:
-        terms = self._agreed.terms
-        session = terms.session(call.number, call.members, call.degree)
+        mpc_parameters = self._agreed.terms
+        session = mpc_parameters.session(call.number, call.members, call.degree)
         last = next(reversed(self._rounds.values()), None)
         round_ = _Round(call, session, self._time_s, last.session if last else b"")
         if self._held is not None:
             self._held.begin(session, tuple(call.members), self._time_s)
         retained = [*self._rounds.items(), (call.number, round_)]
         self._rounds = dict(retained[-_ROUNDS_KEPT:])
-        moment = RoundTime(call.number, self._time_s, self._last)
-        return [Send(name, moment) for name in terms.parties]
+        round_time = RoundTime(call.number, self._time_s, self._last)
+        return [Send(name, round_time) for name in mpc_parameters.parties]
 
     def _on_concluded(self, report: RoundReport) -> list[Effect]:
         if report.kind in ("finished", "refused"):
@@ -331,27 +346,27 @@ class CommitteeCoordinator:
     def _join(self, ticket: int, joining: wire.Joining) -> list[Effect]:
         """Forward a source's keys to the parties."""
         source, members = joining.enrolment.source, joining.members
-        refused = self._rejection_reason(joining)
-        if refused:
-            return [_reply(ticket, source, "refused", refused)]
-        joined = msgspec.convert(joining, Joined, from_attributes=True)
-        self._joined[members, source], self._enrolments[source] = joined, joined.enrolment
+        rejection = self._rejection_reason(joining)
+        if rejection:
+            return [_reply(ticket, source, "refused", rejection)]
+        source_keys = msgspec.convert(joining, Joined, from_attributes=True)
+        self._joined[members, source], self._enrolments[source] = source_keys, source_keys.enrolment
         self._tickets[members, source], self._admitted[members, source] = ticket, {}
-        return self._forward_keys(joined)
+        return self._forward_keys(source_keys)
 
     def _rejection_reason(self, joining: wire.Joining) -> str:
-        agreed, enrolment = self._agreed, joining.enrolment
+        config, enrolment = self._agreed, joining.enrolment
         source = enrolment.source
-        if source not in agreed.rows:
-            return f"{source} is not a source of {agreed.name}"
+        if source not in config.rows:
+            return f"{source} is not a source of {config.name}"
         if not self._is_invited(enrolment):
-            return "its invitation is not the present one; ask for a new one"
-        former = self._enrolments.get(source, enrolment)
-        if former.verify_key != enrolment.verify_key and self._is_invited(former):
+            return "its invitation is not the current one; ask for a new one"
+        earlier = self._enrolments.get(source, enrolment)
+        if earlier.verify_key != enrolment.verify_key and self._is_invited(earlier):
             return "somebody has used its invitation before, with other keys; ask for a new one"
-        indices = range(1, len(agreed.terms.parties) + 1)
+        indices = range(1, len(config.terms.parties) + 1)
         if not joining.members or not set(joining.members) <= set(indices):
-            return "its keys are for parties that are not here"
+            return "its keys are for unknown parties"
         return ""
 
     def _is_invited(self, enrolment: wire.Enrolment) -> bool:
@@ -379,20 +394,20 @@ class CommitteeCoordinator:
             return []  # The source was answered already; the party confirms again after a restart.
         if admitted.reason:
             return [_reply(ticket, admitted.source, "refused", admitted.reason)]
-        answer = wire.Answer(
+        response = wire.Answer(
             "registered", receipts=tuple(receipts[member] for member in admitted.members)
         )
-        return [Persist(self._joined[key]), Decide(SourceAnswer(ticket, admitted.source, answer))]
+        return [Persist(self._joined[key]), Decide(SourceAnswer(ticket, admitted.source, response))]
 
     def _take(self, ticket: int, reading: wire.Reading) -> list[Effect]:
         """Forward a source's message, or reply with the reason for rejecting it."""
-        message, held = reading.submission, self._held
+        message, held_readings = reading.submission, self._held
         source, submission = message.client, Submission(**msgspec.structs.asdict(message))
-        if held is not None and message.session in held.times_s:
-            if refused := self._not_genuine(ticket, reading, held.members):
-                return refused
-            held.waiting[source] = submission
-            held.tickets.append(ticket)
+        if held_readings is not None and message.session in held_readings.times_s:
+            if rejection := self._not_genuine(ticket, reading, held_readings.members):
+                return rejection
+            held_readings.waiting[source] = submission
+            held_readings.tickets.append(ticket)
             return []
         round_ = next(
             (
@@ -402,22 +417,22 @@ class CommitteeCoordinator:
             ),
             None,
         )
-        if round_ is None or held is not None:
+        if round_ is None or held_readings is not None:
             detail = "the round is over or unknown here; ask for the next"
             return [_reply(ticket, source, "again", detail)]
-        refused = self._not_genuine(ticket, reading, tuple(round_.call.members))
-        return refused or self._take_for(round_, ticket, submission)
+        rejection = self._not_genuine(ticket, reading, tuple(round_.call.members))
+        return rejection or self._take_for(round_, ticket, submission)
 
     def _not_genuine(
         self, ticket: int, reading: wire.Reading, members: tuple[int, ...]
     ) -> list[Effect]:
         """Return the rejection of a message that is not from a registered source, if any."""
         source = reading.submission.client
-        joined = self._joined.get((members, source))
-        if joined is None or self._admitted[members, source].keys() != set(members):
+        source_keys = self._joined.get((members, source))
+        if source_keys is None or self._admitted[members, source].keys() != set(members):
             return [_reply(ticket, source, "unregistered", "not every party has its keys yet")]
-        about = wire.statement(self._agreed.name, *wire.about_reading(reading.submission))
-        if not verify(joined.enrolment.verify_key, wire.READING, about, reading.signature):
+        statement = wire.statement(self._agreed.name, *wire.about_reading(reading.submission))
+        if not verify(source_keys.enrolment.verify_key, wire.READING, statement, reading.signature):
             return [_reply(ticket, source, "refused", "the message is not signed with its key")]
         return []
 
@@ -433,14 +448,14 @@ class CommitteeCoordinator:
             round_.tickets.append(ticket)
             return []
         if round_.is_closed:
-            is_again = round_.answer is not None and round_.answer.reason == "again"
+            is_repeated = round_.answer is not None and round_.answer.reason == "again"
             detail = f"round {round_.call.number} takes no more readings"
-            return [_reply(ticket, source, "again" if is_again else "late", detail)]
+            return [_reply(ticket, source, "again" if is_repeated else "late", detail)]
         round_.sent[source] = submission.correction
         round_.tickets.append(ticket)
-        sent: list[Effect] = [Send(name, submission) for name in self._names(round_)]
-        is_whole = len(round_.sent) == len(self._agreed.rows)
-        return [*sent, *(self._close(round_.call.number) if is_whole else [])]
+        sends: list[Effect] = [Send(name, submission) for name in self._names(round_)]
+        is_complete = len(round_.sent) == len(self._agreed.rows)
+        return [*sends, *(self._close(round_.call.number) if is_complete else [])]
 
     def _answer(self, round_: _Round, answer: wire.Answer) -> Decide:
         """Send the outcome of a round to every source that submitted to it."""
@@ -457,12 +472,12 @@ class CommitteeCoordinator:
         round_ = self._rounds.get(entry.number)
         if round_ is None or entry.session != round_.session:
             return []
-        lapsed: tuple[str, ...] = ()
+        expired: tuple[str, ...] = ()
         if self._held is not None and self._is_present(entry.number):
             if entry.former != round_.former:
                 self._held.keep_only(round_.session)
-            lapsed = self._held.lapsed()
-        effects: list[Effect] = [Decide(Lapsed(lapsed))] if lapsed else []
+            expired = self._held.lapsed()
+        effects: list[Effect] = [Decide(Lapsed(expired))] if expired else []
         return effects if round_.is_open else [*effects, *self._open(round_, party_index, entry)]
 
     def _open(self, round_: _Round, party_index: int, entry: Entry) -> list[Effect]:
@@ -489,14 +504,14 @@ class CommitteeCoordinator:
         if round_ is None or round_.is_closed:
             return []
         round_.is_closed = True
-        fresh: Mapping[str, Submission] = {}
+        new_submissions: Mapping[str, Submission] = {}
         if self._held is not None:
-            fresh, round_.tickets = self._held.handed_on()
-        present = round_.sent if self._held is None else self._held.sessions
-        missing = [name for name in self._agreed.rows if name not in present]
-        messages = (*fresh.values(), Sent(round_.session, missing))
-        sent = [Send(name, message) for message in messages for name in self._names(round_)]
-        return [*sent, Decide(RoundClosed(tuple(fresh)))]
+            new_submissions, round_.tickets = self._held.handed_on()
+        senders = round_.sent if self._held is None else self._held.sessions
+        missing = [name for name in self._agreed.rows if name not in senders]
+        messages = (*new_submissions.values(), Sent(round_.session, missing))
+        sends = [Send(name, message) for message in messages for name in self._names(round_)]
+        return [*sends, Decide(RoundClosed(tuple(new_submissions)))]
 
     def _on_party_result(self, party_index: int, signed: PartyFigure) -> list[Effect]:
         """Publish a result as soon as more than ``degree`` parties have signed it."""
@@ -507,10 +522,12 @@ class CommitteeCoordinator:
         if not verify(self._keys[party], wire.FIGURE, signed.figure, signed.signature):
             return []
         round_.found[str(party)] = signed
-        alike = {name: vote for name, vote in round_.found.items() if vote.figure == signed.figure}
-        if len(alike) <= self._agreed.terms.degree:
+        matching = {
+            name: vote for name, vote in round_.found.items() if vote.figure == signed.figure
+        }
+        if len(matching) <= self._agreed.terms.degree:
             return []
-        signatures = {name: vote.signature.hex() for name, vote in sorted(alike.items())}
+        signatures = {name: vote.signature.hex() for name, vote in sorted(matching.items())}
         line = msgspec.json.encode(wire.SignedFigure(msgspec.Raw(signed.figure), signatures))
         published = Published(signed.number, line)
         retained: list[Effect] = []
@@ -520,7 +537,7 @@ class CommitteeCoordinator:
             *retained,
             *(Send(name, published) for name in self._agreed.terms.parties),
             Decide(published),
-            self._answer(round_, self._with_summary(line, signed.figure, alike)),
+            self._answer(round_, self._with_summary(line, signed.figure, matching)),
         ]
 
     def _with_summary(
@@ -533,8 +550,8 @@ class CommitteeCoordinator:
         keys = {name: self._keys[NodeId(name)] for name in alike}
         if not pages or len(wire.signers_of(signed, keys, result_page.SUMMARY)) < len(alike):
             return wire.Answer("figure", figure=line.decode())
-        short = msgspec.json.encode(signed).decode()
-        return wire.Answer("figure", figure=line.decode(), summary=short, pages=pages)
+        encoded_summary = msgspec.json.encode(signed).decode()
+        return wire.Answer("figure", figure=line.decode(), summary=encoded_summary, pages=pages)
 
 
 def records_to_retain(records: Sequence[CoordinatorRecord]) -> list[CoordinatorRecord]:
@@ -543,10 +560,10 @@ def records_to_retain(records: Sequence[CoordinatorRecord]) -> list[CoordinatorR
     proofs = [
         record for record in records if isinstance(record, Concluded) and record.report.exclusion
     ]
-    keys = [record for record in records if isinstance(record, Joined)]
-    latest = {(record.members, record.enrolment.source): record for record in keys}
-    last = [record for record in records if isinstance(record, Published)][-1:]
-    return [*latest.values(), *present_days(records), *last, *proofs, *calls[-1:]]
+    registrations = [record for record in records if isinstance(record, Joined)]
+    latest = {(record.members, record.enrolment.source): record for record in registrations}
+    last_result = [record for record in records if isinstance(record, Published)][-1:]
+    return [*latest.values(), *present_days(records), *last_result, *proofs, *calls[-1:]]
 
 
 def _reply(ticket: int, source: str, reason: str, detail: str) -> Decide:

@@ -3,6 +3,9 @@
 Noise is calibrated for a fixed number of releases a day. Each day has exactly that many round
 numbers, and a party enters a number at most once. Every number is therefore charged, whichever
 parties compute it and whatever its outcome, and neither the coordinator nor a restart can add one.
+
+A *round* is one execution of a query on one set of inputs. ``degree`` is the degree of the Shamir
+sharing, and thus the number of parties that may be corrupt.
 """
 
 from collections.abc import Iterable

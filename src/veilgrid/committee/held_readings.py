@@ -2,6 +2,11 @@
 
 A party carries its shares of a message, and their validation result, from one round to the next. It
 knows the time of each session, so nobody can make a reading count for longer than agreed.
+
+A *source* is a meter or device that submits a reading, and a *round* is one execution of a query on
+one reading per source. Each round has its own MPC *session*, and a party's *mailbox* collects the
+input shares for it. The result lists a short hash of each new message, by which its source confirms
+that it was used.
 """
 
 from collections.abc import Collection, Mapping
@@ -32,9 +37,11 @@ class HeldMailbox(KeyedMailbox):
         self, *arguments: Any, former: "HeldMailbox | None", time_s: int, hold_s: int
     ) -> None:
         super().__init__(*arguments)
-        known = former.times_s if former is not None else {}
+        previous_times = former.times_s if former is not None else {}
         self.times_s: dict[bytes, int] = {
-            session: then for session, then in known.items() if then >= time_s - hold_s
+            session: session_time_s
+            for session, session_time_s in previous_times.items()
+            if session_time_s >= time_s - hold_s
         }
         self.times_s[self.session] = time_s
         self._former = former.received if former is not None else None
@@ -56,24 +63,26 @@ class HeldMailbox(KeyedMailbox):
         return True
 
     def close(self, silent: Collection[str]) -> list[str]:
-        """Reuse the last message of each source not listed as silent; return those without one."""
-        former, rows = self._former, self.received
-        if former is not None:
-            is_recent = [session in self.times_s for session in former.sessions]
-            is_wanted = [name not in silent for name in self.clients]
-            rows.take_over(former, former.is_present & ~rows.is_present & is_recent & is_wanted)
+        """Reuse the last message of each source that is not excluded; return those without one."""
+        previous, rows = self._former, self.received
+        if previous is not None:
+            is_recent = [session in self.times_s for session in previous.sessions]
+            is_included = [name not in silent for name in self.clients]
+            rows.take_over(
+                previous, previous.is_present & ~rows.is_present & is_recent & is_included
+            )
         self._former, self._is_closed = None, True
         return list(compress(self.clients, (~rows.is_present).tolist()))
 
     def taken(self, mpc: Engine, flags: dict[str, str]) -> Steps[tuple[Mask, Words, Words]]:
         """Return the inputs that all parties hold, and accept no further messages."""
-        self.close(())  # If the coordinator has not said in time who is silent.
+        self.close(())  # In case the coordinator's list of missing sources is late.
         inputs = yield from super().taken(mpc, flags)
-        self._marks = {name: mark for name, mark in self._marks.items() if name not in flags}
+        self._marks = {name: digest for name, digest in self._marks.items() if name not in flags}
         return inputs
 
     def marks(self) -> list[str]:
-        """Return the marks by which sources recognise that their new message was used."""
+        """Return the hashes by which sources recognise that their new message was used."""
         return sorted(self._marks.values())
 
 
@@ -104,15 +113,21 @@ class HeldReadings:
 
     def begin(self, session: bytes, members: tuple[int, ...], time_s: int) -> None:
         """Record a round, and forget the sessions whose messages have expired by then."""
-        known = self.times_s if members == self.members else {}
+        previous_times = self.times_s if members == self.members else {}
         self.times_s = {
-            earlier: then for earlier, then in known.items() if then >= time_s - self.hold_s
+            earlier: session_time_s
+            for earlier, session_time_s in previous_times.items()
+            if session_time_s >= time_s - self.hold_s
         }
         self.members, self.times_s[session] = members, time_s
 
     def keep_only(self, session: bytes) -> None:
         """Forget all other sessions: some party has lost them."""
-        self.times_s = {known: then for known, then in self.times_s.items() if known == session}
+        self.times_s = {
+            candidate: session_time_s
+            for candidate, session_time_s in self.times_s.items()
+            if candidate == session
+        }
 
     def lapsed(self) -> tuple[str, ...]:
         """Drop the readings of forgotten sessions, and return their sources."""
@@ -125,11 +140,11 @@ class HeldReadings:
 
     def handed_on(self) -> tuple[Mapping[str, Submission], list[int]]:
         """Mark the pending, unexpired messages as held; return them and all tickets."""
-        fresh = {
+        unexpired = {
             name: submission
             for name, submission in self.waiting.items()
             if submission.session in self.times_s
         }
-        self.sessions |= {name: submission.session for name, submission in fresh.items()}
+        self.sessions |= {name: submission.session for name, submission in unexpired.items()}
         tickets, self.waiting, self.tickets = self.tickets, {}, []
-        return fresh, tickets
+        return unexpired, tickets

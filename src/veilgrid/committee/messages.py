@@ -1,4 +1,12 @@
-"""Messages, events and outcomes of the committee service, besides the rounds of [mpc 11]."""
+"""Messages, events and outcomes of the committee service, besides the rounds of [mpc 11].
+
+A *source* is a meter or device that submits a reading, and a *round* is one execution of a query on
+one reading per source. The *members* of a round are the indices of the parties that compute it.
+``degree`` is the degree of the Shamir sharing, and thus the number of parties that may be corrupt.
+An *outcome* is what a state machine reports to its process, and a *ticket* identifies the HTTP
+request that waits for a response. With ``hold_s``, a reading is *held*: the parties reuse it in
+later rounds until it is replaced or expires.
+"""
 
 import msgspec
 
@@ -16,7 +24,7 @@ class RoundTime(msgspec.Struct, frozen=True, tag="Moment"):
     Attributes
     ----------
     last
-        If the committee learns reputations: the last result, as it was published.
+        If the committee tracks reputations: the last result, as it was published.
     """
 
     number: int
@@ -25,7 +33,7 @@ class RoundTime(msgspec.Struct, frozen=True, tag="Moment"):
 
 
 class RollCall(msgspec.Struct, frozen=True, tag="Asked"):
-    """The coordinator's check whether a party that was silent in a round is back."""
+    """The coordinator's check whether a party that timed out in a round is back."""
 
     number: int
 
@@ -90,7 +98,7 @@ CoordinatorRecord = Called | Concluded | Joined | Charged | Published
 
 
 class Due(msgspec.Struct, frozen=True):
-    """Event that an interval has ended, posted by the process because its machine has no clock."""
+    """Event that an interval has ended, posted by the process; a state machine has no clock."""
 
     time_s: int
 

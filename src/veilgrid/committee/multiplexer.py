@@ -3,6 +3,9 @@
 Each query has its own rounds, source keys, reputations and privacy budget, as if it were a separate
 committee. Its messages and journal records are wrapped with its name. A committee's only query has
 no name, and its messages and records are not wrapped.
+
+The state machines do no I/O. They return effects, of which ``Decide`` hands an outcome to the
+surrounding process.
 """
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
@@ -62,10 +65,10 @@ class QueryMultiplexer:
             case TimerFired(name) if name == START:
                 return [effect for name in self._machines for effect in self._step(name, event)]
             case TimerFired(name):
-                question, _, inner = name.partition("/")
-                return self._step(question, TimerFired(inner))
-            case Received(who, QuestionMessage(question, said) | QuestionEvent(question, said)):
-                return self._step(question, Received(who, said))
+                query_name, _, timer = name.partition("/")
+                return self._step(query_name, TimerFired(timer))
+            case Received(sender, QuestionMessage(name, payload) | QuestionEvent(name, payload)):
+                return self._step(name, Received(sender, payload))
             case Received():
                 return self._step("", event)
             case _:
@@ -87,8 +90,8 @@ def _wrap_effect(question: str, effect: Effect) -> Effect:
             return Decide(QuestionEvent(question, outcome))
         case Send(to, message) if question:
             return Send(to, QuestionMessage(question, message))
-        case Persist(record, instead_of) if question:
-            invariant(not instead_of, "records of a committee replace none")
+        case Persist(record, replaced) if question:
+            invariant(not replaced, "records of a committee replace none")
             return Persist(QuestionRecord(question, record))
         case Compute():
             invariant(False, "a committee computes in its own process")
@@ -113,9 +116,9 @@ def retention_for(
 
     def retain(records: Sequence[Any]) -> list[Any]:
         return [
-            QuestionRecord(question, record) if question else record
-            for question in questions
-            for record in retain_one(records_of(question, records))
+            QuestionRecord(query_name, record) if query_name else record
+            for query_name in questions
+            for record in retain_one(records_of(query_name, records))
         ]
 
     return retain

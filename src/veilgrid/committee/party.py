@@ -2,6 +2,17 @@
 
 The life cycle of rounds and the choice of the computing parties are delegated to
 :class:`~veilgrid.mpc.session.member.CommitteeMember`.
+
+A *source* is a meter or device that submits a reading, and a *round* is one execution of a query on
+one reading per source. The *members* of a round are the parties that compute it, and a call starts
+it. ``degree`` is the degree of the Shamir sharing, and thus the number of parties that may be
+corrupt. With ``hold_s``, a reading is *held*: the parties reuse it in later rounds until it is
+replaced or expires. A party's *mailbox* collects the input shares of a round. An *invitation* is
+the credential file with which a source registers its own keys.
+
+The party is a state machine without I/O: it returns effects, of which ``Decide`` hands an outcome
+to the surrounding process. In a signed result, ``question`` is the query's name, ``standings``
+holds the reputations (if ``learns`` is set), and ``renewed`` the hashes of new messages.
 """
 
 import json
@@ -123,20 +134,20 @@ class CommitteeParty:
             case Received(sender, Due(time_s)) if sender == self.me:
                 self._now_s = time_s
                 return []
-            case Received(sender, RoundTime(number) as moment) if sender == self._coordinator:
-                self._moments = dict([*self._moments.items(), (number, moment)][-_MOMENTS_MAX:])
+            case Received(sender, RoundTime(number) as round_time) if sender == self._coordinator:
+                self._moments = dict([*self._moments.items(), (number, round_time)][-_MOMENTS_MAX:])
                 return []
             case Received(sender, RollCall(number)) if sender == self._coordinator:
                 return [Send(sender, Present(self.party_index, number))]
-            case Received(sender, Joined() as joined) if sender == self._coordinator:
-                return self._on_joined(joined)
+            case Received(sender, Joined() as keys) if sender == self._coordinator:
+                return self._on_joined(keys)
             case Received(sender, Published() as published) if sender == self._coordinator:
                 return self._on_published(published)
             case Received(_, message) if isinstance(message, _COMMITTEE):
                 return []
             case Received(sender, Call() as call) if sender == self._coordinator:
-                if refused := self._rejection_reason(call.number, len(call.members)):
-                    return [Decide(Failed(self._time_s(call.number), refused, is_final=False))]
+                if rejection := self._rejection_reason(call.number, len(call.members)):
+                    return [Decide(Failed(self._time_s(call.number), rejection, is_final=False))]
                 self._together = tuple(call.members), call.degree
                 self._round_s = self._time_s(call.number)
             case Received(sender, Submission() | Sent() as message) if self._agreed.file.hold_s:
@@ -168,16 +179,16 @@ class CommitteeParty:
         return self._in_round(Received(self._coordinator, Sent(message.session, missing)))
 
     def _on_joined(self, joined: Joined) -> list[Effect]:
-        source, together = joined.enrolment.source, (joined.members, joined.degree)
-        is_known = self._joined.get((together, source)) == joined
+        source, group = joined.enrolment.source, (joined.members, joined.degree)
+        is_known = self._joined.get((group, source)) == joined
         reason = "" if is_known else self._admit(joined)
-        about = wire.about_keys(joined.enrolment, joined.registration)
+        fields = wire.about_keys(joined.enrolment, joined.registration)
         receipt = (
             b""
             if reason
-            else wire.sign_statement(self._agreed.name, wire.RECEIPT, self._signer, *about)
+            else wire.sign_statement(self._agreed.name, wire.RECEIPT, self._signer, *fields)
         )
-        reply = Send(self._coordinator, Admitted(*together, source, reason, receipt))
+        reply = Send(self._coordinator, Admitted(*group, source, reason, receipt))
         return [reply] if is_known or reason else [Persist(joined), reply]
 
     def _restore(self, joined: Joined) -> None:
@@ -191,25 +202,25 @@ class CommitteeParty:
         self._admit(joined)
 
     def _is_invited(self, enrolment: wire.Enrolment) -> bool:
-        agreed, source = self._agreed, enrolment.source
-        statement = wire.statement(agreed.name, source, enrolment.verify_key)
-        return verify(agreed.invitation(source), wire.ENROLMENT, statement, enrolment.signature)
+        config, source = self._agreed, enrolment.source
+        statement = wire.statement(config.name, source, enrolment.verify_key)
+        return verify(config.invitation(source), wire.ENROLMENT, statement, enrolment.signature)
 
     def _admit(self, joined: Joined) -> str:
         """Store a source's keys; return the reason for rejecting them, or an empty string."""
-        agreed, enrolment = self._agreed, joined.enrolment
-        source, together = enrolment.source, (joined.members, joined.degree)
-        if source not in agreed.rows or joined.registration.client != source:
-            return f"{source} is not a source of {agreed.name}"
+        config, enrolment = self._agreed, joined.enrolment
+        source, group = enrolment.source, (joined.members, joined.degree)
+        if source not in config.rows or joined.registration.client != source:
+            return f"{source} is not a source of {config.name}"
         if not self._is_together(joined):
             return "its keys are for parties that do not compute together"
         if not self._is_invited(enrolment):
-            return "its invitation is not the present one; ask for a new one"
+            return "its invitation is not the current one; ask for a new one"
         if self._enrolled.get(source, enrolment.verify_key) != enrolment.verify_key:
             return "somebody has used its invitation before, with other keys; ask for a new one"
         party_keys = admit(
             joined.registration,
-            wire.scope_of(agreed.name, *together, agreed.form(source)),
+            wire.scope_of(config.name, *group, config.form(source)),
             Enrolled(enrolment.verify_key),
             joined.members.index(self.party_index) + 1,
             len(joined.members),
@@ -218,56 +229,54 @@ class CommitteeParty:
         )
         if party_keys is None:
             return f"{self.me} cannot read its keys, or they are for other bounds"
-        if (
-            not self._source_keys.get(together, {})
-            .get(source, party_keys)
-            .has_masters_of(party_keys)
-        ):
+        if not self._source_keys.get(group, {}).get(source, party_keys).has_masters_of(party_keys):
             return "it has registered other seeds for these parties before"
         self._enrolled[source] = enrolment.verify_key
-        self._joined[together, source] = joined
-        self._source_keys.setdefault(together, {})[source] = party_keys
+        self._joined[group, source] = joined
+        self._source_keys.setdefault(group, {})[source] = party_keys
         return ""
 
     def _is_together(self, joined: Joined) -> bool:
-        terms, members = self._agreed.terms, joined.members
+        mpc_parameters, members = self._agreed.terms, joined.members
         is_listed = sorted(set(members)) == list(members) and set(members) <= set(
-            range(1, len(terms.parties) + 1)
+            range(1, len(mpc_parameters.parties) + 1)
         )
         return (
             is_listed
             and self.party_index in members
-            and terms.is_possible(len(members))
-            and terms.degree_of(len(members)) == joined.degree
+            and mpc_parameters.is_possible(len(members))
+            and mpc_parameters.degree_of(len(members)) == joined.degree
         )
 
     # -- rounds -----------------------------------------------------------------------------------
 
     def _rejection_reason(self, number: int, member_count: int) -> str:
         """Return why a round is rejected: its interval is not current, or it is over budget."""
-        moment = self._moments.get(number)
-        if moment is None:
+        round_time = self._moments.get(number)
+        if round_time is None:
             return f"the coordinator has not said for which interval round {number} is"
-        time_s = moment.time_s
+        time_s = round_time.time_s
         ahead_s = 0 if self._now_s is None else time_s - self._now_s
-        most_s = max(self._agreed.file.every_s, _LAG_S)
-        if ahead_s > most_s:
+        skew_max_s = max(self._agreed.file.every_s, _LAG_S)
+        if ahead_s > skew_max_s:
             return f"the coordinator's clock is {ahead_s} s ahead of this one"
-        if -ahead_s > most_s:
+        if -ahead_s > skew_max_s:
             return f"round {number} is for an interval that ended {-ahead_s} s ago"
         if ahead_s % self._agreed.file.every_s and not self._agreed.file.on_request:
             return f"round {number} is for no interval, and nobody may ask for one between them"
         if not self._budget.allows(time_s, number):
             return "the privacy budget of the day is spent"
-        terms = self._agreed.terms
-        if not self._budget.allows_members(member_count, len(terms.parties), terms.degree):
+        mpc_parameters = self._agreed.terms
+        if not self._budget.allows_members(
+            member_count, len(mpc_parameters.parties), mpc_parameters.degree
+        ):
             return f"{member_count} parties are too few to account for the privacy budget"
-        return self._memory.take(moment.last) if self._agreed.file.learns else ""
+        return self._memory.take(round_time.last) if self._agreed.file.learns else ""
 
     def _time_s(self, number: int) -> int:
         """Return the end of the interval of a round; 0 if it is not known."""
-        moment = self._moments.get(number)
-        return 0 if moment is None else moment.time_s
+        round_time = self._moments.get(number)
+        return 0 if round_time is None else round_time.time_s
 
     def _mailbox(
         self,
@@ -278,15 +287,15 @@ class CommitteeParty:
         clients: Mapping[str, Enrolled],
         box_key: Secret[bytes],
     ) -> Mailbox:
-        invariant(len(self._together[0]) == n, "a mailbox is made for the call that came last")
+        invariant(len(self._together[0]) == n, "a mailbox belongs to the latest call")
         keys = self._source_keys.setdefault(self._together, {})
         layout = self._agreed.computation.layout
         arguments = party, n, degree, session, clients, box_key, layout, keys
-        hold_s, former = self._agreed.file.hold_s, self._held.get(self._together)
+        hold_s, previous = self._agreed.file.hold_s, self._held.get(self._together)
         if hold_s is None:
             return KeyedMailbox(*arguments)
-        mailbox = HeldMailbox(*arguments, former=former, time_s=self._round_s, hold_s=hold_s)
-        self._held, self._former = {self._together: mailbox}, former.session if former else b""
+        mailbox = HeldMailbox(*arguments, former=previous, time_s=self._round_s, hold_s=hold_s)
+        self._held, self._former = {self._together: mailbox}, previous.session if previous else b""
         return mailbox
 
     def _program(self, mailbox: Mailbox) -> Program:
@@ -295,28 +304,32 @@ class CommitteeParty:
 
     def _entry(self, entered: Entered) -> Send:
         members, degree = self._together
-        about = (entered.number, entered.session, members, degree)
-        signature = wire.sign_statement(self._agreed.name, wire.ROUND, self._signer, *about)
-        return Send(self._coordinator, Entry(*about, signature, self._former))
+        fields = (entered.number, entered.session, members, degree)
+        signature = wire.sign_statement(self._agreed.name, wire.ROUND, self._signer, *fields)
+        return Send(self._coordinator, Entry(*fields, signature, self._former))
 
     def _sign_result(self, outcome: Outcome) -> list[Effect]:
         if outcome.kind not in ("finished", "refused"):
             return []
-        marks = [mark for mailbox in self._held.values() for mark in mailbox.marks()]
+        message_hashes = [digest for mailbox in self._held.values() for digest in mailbox.marks()]
         time_s = self._time_s(outcome.number)
-        figure = figure_of(self._agreed, outcome, time_s, self._standings, marks)
-        signature = self._signer.sign(wire.FIGURE, figure)
-        summary, _ = result_page.paginate(figure)
-        second = self._signer.sign(result_page.SUMMARY, summary) if summary else b""
-        return [Send(self._coordinator, PartyFigure(outcome.number, figure, signature, second))]
+        result = figure_of(self._agreed, outcome, time_s, self._standings, message_hashes)
+        signature = self._signer.sign(wire.FIGURE, result)
+        summary, _ = result_page.paginate(result)
+        summary_signature = self._signer.sign(result_page.SUMMARY, summary) if summary else b""
+        return [
+            Send(
+                self._coordinator, PartyFigure(outcome.number, result, signature, summary_signature)
+            )
+        ]
 
     def _on_published(self, published: Published) -> list[Effect]:
         if not self._is_signed(published.line):
             return []
-        learnt: list[Effect] = []
+        effects: list[Effect] = []
         if self._agreed.file.learns and not self._memory.take(published.line):
-            learnt = [Persist(ReputationsUpdated(self._memory.number))]
-        return [*learnt, Decide(published)]
+            effects = [Persist(ReputationsUpdated(self._memory.number))]
+        return [*effects, Decide(published)]
 
     def _is_signed(self, encoded: bytes) -> bool:
         """Return whether more than ``degree`` parties have signed a result."""
@@ -331,14 +344,19 @@ class CommitteeParty:
 def records_to_retain(records: Sequence[PartyRecord]) -> list[PartyRecord]:
     """Return the journal records that a party needs after a restart."""
     rounds = [record for record in records if isinstance(record, Entered | Ended)]
-    learnt = [record for record in records if isinstance(record, ReputationsUpdated)]
+    reputation_updates = [record for record in records if isinstance(record, ReputationsUpdated)]
     last = max((k for k, record in enumerate(rounds) if isinstance(record, Entered)), default=0)
-    joined = {
+    registrations = {
         (record.members, record.degree, record.enrolment.source): record
         for record in records
         if isinstance(record, Joined)
     }
-    return [*joined.values(), *present_days(records), *learnt[-1:], *rounds[last:]]
+    return [
+        *registrations.values(),
+        *present_days(records),
+        *reputation_updates[-1:],
+        *rounds[last:],
+    ]
 
 
 def figure_of(
@@ -359,17 +377,17 @@ def figure_of(
         **({"renewed": marks} if file.hold_s else {}),
     }
     if outcome.kind == "refused":
-        why, _, _ = outcome.reason.partition(";")  # What follows is advice for who runs one round.
-        carried = {"standings": encode_reputations(standings)} if file.learns else {}
-        return json.dumps({**payload, **carried, "withheld": why}).encode()
-    answer, details = agreed.computation.answer(outcome.result, standings)
+        reason, _, _ = outcome.reason.partition(";")  # The rest is advice for one-shot commands.
+        reputation_fields = {"standings": encode_reputations(standings)} if file.learns else {}
+        return json.dumps({**payload, **reputation_fields, "withheld": reason}).encode()
+    estimate, details = agreed.computation.answer(outcome.result, standings)
     flags = outcome.result["flags"]
     rejected = [
         {"source": name, "reason": _reason(flags[name])} for name in agreed.rows if name in flags
     ]
     payload |= {"confidence": file.confidence, **details, "rejected": rejected}
-    if file.rating is not None and answer is not None:
-        payload |= check_rating(answer, file.rating)
+    if file.rating is not None and estimate is not None:
+        payload |= check_rating(estimate, file.rating)
     return json.dumps(payload).encode()
 
 

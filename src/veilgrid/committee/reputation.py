@@ -2,6 +2,9 @@
 
 All parties therefore use the same weights, including one that was offline. The reputations cannot
 be rolled back, because a party rejects any result that is older than one it already knows.
+
+A reputation measures how reliable a meter or device has been. In a line of the results log,
+``figure`` is the signed result, and its key ``standings`` holds the reputations.
 """
 
 import json
@@ -24,8 +27,8 @@ class ReputationsUpdated(msgspec.Struct, frozen=True, tag="Learnt"):
 def decode_reputations(figure: Mapping[str, Any]) -> dict[str, Reputation]:
     """Decode the reputations in a signed result."""
     return {
-        name: Reputation(good=good, bad=bad, variance=variance, rounds=int(rounds))
-        for name, (good, bad, variance, rounds) in figure.get("standings", {}).items()
+        name: Reputation(good=positive, bad=negative, variance=variance, rounds=int(rounds))
+        for name, (positive, negative, variance, rounds) in figure.get("standings", {}).items()
     }
 
 
@@ -42,18 +45,20 @@ class ReputationState:
 
     def __init__(self, is_signed: Callable[[bytes], bool], records: Iterable[object]) -> None:
         self._is_signed = is_signed
-        learnt = [record.number for record in records if isinstance(record, ReputationsUpdated)]
-        self.number = max(learnt, default=0)
+        round_numbers = [
+            record.number for record in records if isinstance(record, ReputationsUpdated)
+        ]
+        self.number = max(round_numbers, default=0)
         self.standings: Reputations = {}
 
     def take(self, line: bytes) -> str:
         """Adopt the reputations of a signed result; return the reason if it is rejected."""
         if not line:
-            return "the coordinator has lost the last figure" if self.number else ""
+            return "the coordinator has lost the last result" if self.number else ""
         if not self._is_signed(line):
-            return "the last figure is not signed by enough parties"
-        figure = json.loads(bytes(msgspec.json.decode(line, type=SignedFigure).figure))
-        if figure["round"] < self.number:
-            return f"the coordinator goes by round {figure['round']}, not by round {self.number}"
-        self.number, self.standings = figure["round"], decode_reputations(figure)
+            return "the last result is not signed by enough parties"
+        result = json.loads(bytes(msgspec.json.decode(line, type=SignedFigure).figure))
+        if result["round"] < self.number:
+            return f"the coordinator's last result is of round {result['round']}, not {self.number}"
+        self.number, self.standings = result["round"], decode_reputations(result)
         return ""

@@ -1,4 +1,8 @@
-"""Translate the options of ``veilgrid committee init`` into the contents of ``committee.toml``."""
+"""Translate the options of ``veilgrid committee init`` into the contents of ``committee.toml``.
+
+A *source* is a meter or device that submits a reading. In options, files and JSON, a query is
+called ``question``. The key ``chances`` holds the probabilities of the common-shock scenarios.
+"""
 
 import shlex
 from collections.abc import Iterator, Mapping, Sequence
@@ -54,16 +58,16 @@ def read_sources(
     table.check_size(INPUTS_MAX, "sources")
     header = read(table, TableSchema(required=("source",)), Notes()).header
     if FAILURE not in header and shocks is None:
-        readings, _, remarks = read_readings(table, has_values=False)
-        return _entries(readings.sources, [()] * len(readings.sources)), {}, remarks
-    fleet, fleet_remarks = read_fleet(
+        readings, _, warnings = read_readings(table, has_values=False)
+        return _entries(readings.sources, [()] * len(readings.sources)), {}, warnings
+    fleet, fleet_warnings = read_fleet(
         table, open_table(shocks) if shocks else None, ("source", "upper", FAILURE)
     )
-    known = (FAILURE, *fleet.scenarios)
-    readings, _, remarks = read_readings(table, has_values=False, others=known)
+    failure_columns = (FAILURE, *fleet.scenarios)
+    readings, _, warnings = read_readings(table, has_values=False, others=failure_columns)
     failures = [tuple(row) for row in fleet.history.failure.T.tolist()]
     scenarios = {"scenarios": fleet.scenarios, "chances": fleet.history.weights.tolist()}
-    return _entries(readings.sources, failures), scenarios, [*remarks, *fleet_remarks]
+    return _entries(readings.sources, failures), scenarios, [*warnings, *fleet_warnings]
 
 
 def _entries(
@@ -115,10 +119,10 @@ def committee_file(
     findings: list[Finding] = []
     queries = []
     for text in questions:
-        name, _, rest = text.partition(":")
+        name, _, option_text = text.partition(":")
         where = f"--question {name.strip()[:40]}"
         try:
-            pairs = dict(_parse_pairs(rest, where))
+            pairs = dict(_parse_pairs(option_text, where))
             function = pairs.get("function", options["function"])
             if function is None:
                 raise InputError([Finding(f"{where}: function", "is missing")])

@@ -1,4 +1,9 @@
-"""``veilgrid aggregate``: a private statistic of many sources' readings [figures 3]."""
+"""``veilgrid aggregate``: a private statistic of many sources' readings [figures 3].
+
+A *source* is a meter or device that submits a reading. In the result, ``conduct`` lists the sources
+that deviated from the median. Of its ``regions``, ``way`` is the mode, ``seen`` says who sees which
+values, and ``each`` lists them. The JSON key ``remarks`` holds the warnings about the input.
+"""
 
 import json
 import sys
@@ -128,7 +133,7 @@ _PATH = click.Path(path_type=Path)
 @click.option(
     "--feed", type=int, help="Publish a noisy running sum that is planned for this many intervals."
 )
-@click.option("--per-day", type=int, help="Number of feed intervals in a day. Default: 96.")
+@click.option("--per-day", type=int, help="Number of intervals per day for --feed. Default: 96.")
 @click.option("--out", type=_PATH, help="Folder for aggregate.json and report.html.")
 @click.option("--seed", type=click.IntRange(min=0), help=SEED_HELP)
 @click.option("--json", "as_json", is_flag=True, help="Print the result as one JSON object.")
@@ -186,10 +191,10 @@ def _print_result(result: AggregateResult, page: Path | None) -> None:
 
 def _value_rows(result: AggregateResult) -> list[tuple[str, str]]:
     if result.value is None or result.risk_adjusted is None:
-        faults = result.electrical_check.faults if result.electrical_check else ()
+        problems = result.electrical_check.faults if result.electrical_check else ()
         return [
             ("withheld", "the result is physically implausible:"),
-            *(("", fault) for fault in faults),
+            *(("", problem) for problem in problems),
         ]
 
     def text(value: float) -> str:

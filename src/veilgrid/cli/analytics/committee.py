@@ -1,4 +1,9 @@
-"""``veilgrid committee``: set up a long-running MPC committee, query it and verify its results."""
+"""``veilgrid committee``: set up a long-running MPC committee, query it and verify its results.
+
+A *source* is a meter or device that submits a reading. An *invitation* is the credential file with
+which a source registers its own keys. In options, files and JSON, a query is called ``question``, a
+signed result ``figure``, a timeout ``patience``, and warnings ``remarks``.
+"""
 
 import json
 import shlex
@@ -224,7 +229,7 @@ def init(
       veilgrid committee init street --sources meters.csv --function sum --request coop.request
 
       veilgrid committee init street --sources meters.csv --question "load: function=sum every=60"
-      --question "usual: function=median tiers=household"
+      --question "typical: function=median tiers=household"
     """
     options = {
         "function": function,
@@ -247,8 +252,8 @@ def init(
         "price-step": price_step,
         "rule": rule,
     }
-    entries, scenario_fields, remarks = read_sources(sources, scenarios)
-    warnings = tell(remarks)
+    entries, scenario_fields, findings = read_sources(sources, scenarios)
+    warnings = tell(findings)
     names = [entry.name for entry in entries]
     plan = CommitteePlan(
         name=name or folder.absolute().name,
@@ -282,8 +287,8 @@ def _show(folder: Path, plan: CommitteePlan, processes: list[ProcessEntry]) -> N
     for process in processes:
         click.echo(f"{process.node:<16}{process.role:<13}{process.host}:{process.port}")
     for name, file in questions_of(plan.file).items():
-        head = f"{name}: " if name else ""
-        schedule = f"{head}{file.function} of {len(file.source)} sources every {file.every_s} s"
+        prefix = f"{name}: " if name else ""
+        schedule = f"{prefix}{file.function} of {len(file.source)} sources every {file.every_s} s"
         click.echo(f"{schedule}; readings are accepted for {file.window_s:g} s")
     click.echo(f"give each source its own file from {folder / INVITATIONS}; keep them secret")
     if plan.requests:
@@ -297,10 +302,15 @@ def _show(folder: Path, plan: CommitteePlan, processes: list[ProcessEntry]) -> N
 @committee.command()
 @click.argument("folder", metavar="DIR", type=click.Path(path_type=Path))
 @click.argument("source")
-@click.option("--tier", required=True, type=click.Choice(list(TIERS)), help="Tier of the source.")
+@click.option(
+    "--tier",
+    required=True,
+    type=click.Choice(list(TIERS)),
+    help="Kind of operator, which sets the source's base weight.",
+)
 @click.option("--lower", required=True, type=float, help="Lower bound of its readings.")
 @click.option("--upper", required=True, type=float, help="Upper bound of its readings.")
-@click.option("--baseline", type=float, help="Its baseline, if the other sources have one.")
+@click.option("--baseline", type=float, help="Its expected reading, if the other sources have one.")
 @click.option("--reliability", type=float, help="Its prior reliability, from 0 to 1.")
 @click.option(
     "--failure",
@@ -378,26 +388,30 @@ def check(
     """
     from veilgrid.committee.server.verify_results import check_lines
 
-    directory = read_deployment(deployment)
+    deployment_file = read_deployment(deployment)
     lines = figures.read_bytes().splitlines()
     if not lines:
         raise InputError([Finding(str(figures), "contains no results")])
-    checked = check_lines(lines, directory)
-    bad = [entry for entry in checked if entry.problem]
+    checked = check_lines(lines, deployment_file)
+    invalid = [entry for entry in checked if entry.problem]
     if as_json:
-        bad_lines = [{"line": entry.line, "problem": entry.problem} for entry in bad]
+        invalid_lines = [{"line": entry.line, "problem": entry.problem} for entry in invalid]
         click.echo(
             json.dumps(
-                {"figures": len(checked), "valid": len(checked) - len(bad), "bad": bad_lines}
+                {
+                    "figures": len(checked),
+                    "valid": len(checked) - len(invalid),
+                    "bad": invalid_lines,
+                }
             )
         )
     else:
         click.echo(
-            f"{len(checked) - len(bad)} of {len(checked)} results are signed by enough parties"
+            f"{len(checked) - len(invalid)} of {len(checked)} results are signed by enough parties"
         )
-        for entry in bad:
+        for entry in invalid:
             click.echo(f"  - line {entry.line}: {entry.problem}")
-    return 1 if bad else 0
+    return 1 if invalid else 0
 
 
 @committee.command()
@@ -433,6 +447,6 @@ def ask(
     if not 0 < wait_s <= 86_400:
         raise InputError([Finding("--wait", f"found {wait_s:g}, expected above 0 and up to 86400")])
     line = request_result(read_settings(local_node_files(folder)[0]), question, wait_s)
-    figure = figure_in(line)
-    click.echo(line.decode() if as_json else summarise_result(figure))
-    return 1 if why_withheld(figure) else 0
+    result = figure_in(line)
+    click.echo(line.decode() if as_json else summarise_result(result))
+    return 1 if why_withheld(result) else 0

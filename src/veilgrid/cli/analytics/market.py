@@ -1,4 +1,8 @@
-"""``veilgrid market``: clear rounds of a peer-to-peer market."""
+"""``veilgrid market``: clear rounds of a peer-to-peer market.
+
+A *round* is one clearing of the market. A *capability* is the verified quantity that a participant
+is able to trade.
+"""
 
 import json
 from dataclasses import asdict

@@ -1,4 +1,11 @@
-"""``veilgrid send``: submit one source's readings or orders to a committee."""
+"""``veilgrid send``: submit one source's readings or orders to a committee.
+
+A *source* is a meter or device that submits a reading, and a *round* is one execution of a query on
+one reading per source. An *invitation* is the credential file with which a source registers its own
+keys. A round *offer* says that a round accepts readings and how to encode them. A *held* reading
+stays valid in later rounds. In the JSON output, ``question`` is the name of a query, ``figure`` is
+the signed result and ``award`` is the source's traded quantity.
+"""
 
 import contextlib
 import json
@@ -137,11 +144,13 @@ def send(
     ):
         read = _open_meters(meter_options, stack)
         reading = (lambda _: value) if read is None else IntervalMeter(read)
-        began = time.monotonic()
+        started = time.monotonic()
         functions = sender.questions(timeout_s)
         has_reading = value is not None or read is not None
-        questions = _select_queries(functions, has_order=order is not None, has_reading=has_reading)
-        timeout_s -= time.monotonic() - began
+        query_names = _select_queries(
+            functions, has_order=order is not None, has_reading=has_reading
+        )
+        timeout_s -= time.monotonic() - started
 
         def work(query_sender: Sender) -> bool:
             if functions[query_sender.question] == _MARKET:
@@ -151,7 +160,7 @@ def send(
             count = 1 if read is None else rounds
             return _send_rounds(query_sender, reading, count, timeout_s, as_json=as_json)
 
-        return 0 if all(for_each(sender, questions, work)) else 1
+        return 0 if all(for_each(sender, query_names, work)) else 1
 
 
 def _leave(invitation: Path, *, as_json: bool) -> int:
@@ -274,20 +283,20 @@ def for_each(
     if len(questions) == 1:
         with sender.about(questions[0]) as query_sender:
             return [work(query_sender)]
-    ended: queue.SimpleQueue[bool | BaseException] = queue.SimpleQueue()
+    finished: queue.SimpleQueue[bool | BaseException] = queue.SimpleQueue()
 
-    def run(question: str) -> None:
+    def run(query_name: str) -> None:
         try:
-            with sender.about(question) as query_sender:
-                ended.put(work(query_sender))
+            with sender.about(query_name) as query_sender:
+                finished.put(work(query_sender))
         except BaseException as error:  # noqa: BLE001 - re-raised in the main thread
-            ended.put(error)
+            finished.put(error)
 
-    for question in questions:
-        threading.Thread(target=run, args=(question,), daemon=True).start()
+    for query_name in questions:
+        threading.Thread(target=run, args=(query_name,), daemon=True).start()
     outcomes = []
     for _ in questions:
-        result = ended.get()
+        result = finished.get()
         if isinstance(result, BaseException):
             raise result
         outcomes.append(result)
@@ -303,19 +312,19 @@ def _send_rounds(
     as_json: bool,
 ) -> bool:
     """Send in each round of a query and return whether every reading was counted."""
-    counted = done = 0
-    while rounds is None or done < rounds:
+    counted = sent = 0
+    while rounds is None or sent < rounds:
         offer, value, result = _send_once(sender, reading, wait_s)
         _print_result(replace(result, question=sender.question), as_json=as_json)
-        done, counted = done + 1, counted + result.is_counted
+        sent, counted = sent + 1, counted + result.is_counted
         if (
             value is not None
             and sender.is_held
             and isinstance(reading, IntervalMeter)
-            and done != rounds
+            and sent != rounds
         ):
             sender.rest(offer, partial(reading.differs, value))
-    return counted == done
+    return counted == sent
 
 
 def _send_once(
@@ -337,18 +346,18 @@ def _print_result(result: Result, *, as_json: bool) -> None:
     if as_json:
         click.echo(json.dumps(asdict(result)))
         return
-    head = f"{result.question}: " if result.question else ""
-    head += f"round {result.round}"
+    prefix = f"{result.question}: " if result.question else ""
+    prefix += f"round {result.round}"
     if not result.is_counted:
-        click.echo(f"{head}: not counted: {result.reason}")
+        click.echo(f"{prefix}: not counted: {result.reason}")
         return
-    figure = result.figure
+    signed_result = result.figure
     if result.award is not None:
-        click.echo(f"{head}: counted; {_describe_award(result.award, figure)}")
+        click.echo(f"{prefix}: counted; {_describe_award(result.award, signed_result)}")
         return
-    value = "withheld" if figure["value"] is None else f"{figure['value']:.6g}"
-    count = f"{figure['accepted']} sources"
-    click.echo(f"{head}: counted; {figure['function']} {value} from {count}")
+    value = "withheld" if signed_result["value"] is None else f"{signed_result['value']:.6g}"
+    count = f"{signed_result['accepted']} sources"
+    click.echo(f"{prefix}: counted; {signed_result['function']} {value} from {count}")
 
 
 def _describe_award(award: float, figure: Mapping[str, Any]) -> str:

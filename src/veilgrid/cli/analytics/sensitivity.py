@@ -1,4 +1,9 @@
-"""``veilgrid sensitivity``: the influence of single sources and of the weighting parameters."""
+"""``veilgrid sensitivity``: the influence of single sources and of the weighting parameters.
+
+A *source* is a meter or device that submits a reading, and a *round* is one execution of a query on
+one reading per source. A source's *tier* is its kind of operator (TSO, DSO, aggregator or
+household), which sets its base weight. The JSON key ``remarks`` holds the warnings about the input.
+"""
 
 import csv
 import json
@@ -64,8 +69,8 @@ def study(
         problem = f"no round has {count_min} valid readings"
         raise InputError([Finding("HISTORY", problem, "lower --minimum or check the bounds")])
     source_influences = influences(rounds, baseline, weighting)
-    choices = weightings(samples, seed)
-    replays = _replay_all(rounds, choices, count_min, workers or Workers())
+    candidates = weightings(samples, seed)
+    replays = _replay_all(rounds, candidates, count_min, workers or Workers())
     outputs, output_name = _outputs(rounds, events, replays)
     tuned = tune(rounds, events, replays, (weighting, baseline), held_out) if events else None
     warnings = warnings_of(
@@ -93,19 +98,19 @@ def _replay_all(
     rounds: ReadingHistory, choices: list[Weighting], count_min: int, workers: Workers
 ) -> list[tuple[Weighting, Replay]]:
     """Replay the history with each parameter set and return the pairs in the given order."""
-    firsts = range(0, len(choices), _BATCH_SIZE)
+    starts = range(0, len(choices), _BATCH_SIZE)
     batches = [
-        (str(first), ReplayBatch(rounds, tuple(choices[first : first + _BATCH_SIZE]), count_min))
-        for first in firsts
+        (str(start), ReplayBatch(rounds, tuple(choices[start : start + _BATCH_SIZE]), count_min))
+        for start in starts
     ]
     by_batch: dict[str, list[Replay]] = {}
-    with counted(len(batches), "parts of the replay") as one_more:
+    with counted(len(batches), "parts of the replay") as advance:
         for task in each(replay_batch, batches, workers):
             if task.result is None:
                 raise RunAborted(f"the parameter sets from number {task.name} failed: {task.fault}")
             by_batch[task.name] = task.result
-            one_more()
-    replays = [result for first in firsts for result in by_batch[str(first)]]
+            advance()
+    replays = [result for start in starts for result in by_batch[str(start)]]
     return list(zip(choices, replays, strict=True))
 
 
@@ -114,22 +119,22 @@ def _outputs(
 ) -> tuple[Floats, str]:
     """Return one output per parameter set: the error on labels, else the shift from the mean."""
     if events is not None:
-        rows, truths = targets(rounds, events)
+        rows, true_values = targets(rounds, events)
         if rows.size:
-            errors = [errors_of(replayed, rows, truths).mean() for _, replayed in replays]
+            errors = [errors_of(replayed, rows, true_values).mean() for _, replayed in replays]
             return np.array(errors), "mean relative error on labelled rounds"
-    answered = replays[0][1].is_answered
+    has_result = replays[0][1].is_answered
     means = np.array(
         [
-            rounds.values[k][rounds.is_valid[k]].mean() if answered[k] else 0.0
+            rounds.values[k][rounds.is_valid[k]].mean() if has_result[k] else 0.0
             for k in range(len(rounds.labels))
         ]
     )
-    moved = [
-        float(np.sqrt(np.mean((replayed.figures - means)[answered] ** 2))) / rounds.span
+    distances = [
+        float(np.sqrt(np.mean((replayed.figures - means)[has_result] ** 2))) / rounds.span
         for _, replayed in replays
     ]
-    return np.array(moved), "distance of the figures from plain means, as part of the range"
+    return np.array(distances), "distance of the figures from plain means, as part of the range"
 
 
 def _tuning_fields(tuned: TuningResult) -> dict[str, Any]:
@@ -261,11 +266,13 @@ def sensitivity(
         _check(weighting, minimum, samples, seed)
         workers = Workers(jobs=jobs, cluster=cluster)
         check_workers(workers)
-        rounds, remarks = read_rounds(open_table(history))
-        labels, event_remarks = read_events(open_table(events), rounds) if events else (None, [])
-        warnings = tell([*remarks, *event_remarks])
+        reading_history, history_warnings = read_rounds(open_table(history))
+        labels, event_warnings = (
+            read_events(open_table(events), reading_history) if events else (None, [])
+        )
+        warnings = tell([*history_warnings, *event_warnings])
         report, source_influences = study(
-            rounds,
+            reading_history,
             labels,
             weighting=weighting,
             samples=samples,

@@ -1,4 +1,13 @@
-"""The coordinator's HTTPS API for sources, and the timer that ends each interval."""
+"""The coordinator's HTTPS API for sources, and the timer that ends each interval.
+
+A *source* is a meter or device that submits a reading, and a *round* is one execution of a query on
+one reading per source. A round *offer* tells a source that a round accepts readings and how to
+encode them. With ``hold_s``, a reading is *held*: the parties reuse it in later rounds until it is
+replaced or expires. An *invitation* is the credential file with which a source registers its own
+keys. A *ticket* matches a response of the state machine to its HTTP request. In files, JSON and on
+the wire, a signed result is called ``figure`` and the name of a query ``question``. The response
+``again`` asks a source to send in the next round.
+"""
 
 import asyncio
 import contextlib
@@ -151,8 +160,8 @@ class SourceApi:
         self._running: set[str] = set()
         self._me, self._questions, self._credentials = me, questions, credentials
         self._host, self._port, self._answer_s = host, port, answer_s
-        self._count = sum(len(agreed.rows) for agreed in questions.values())
-        held_count = sum(len(agreed.rows) for agreed in questions.values() if agreed.file.hold_s)
+        self._count = sum(len(config.rows) for config in questions.values())
+        held_count = sum(len(config.rows) for config in questions.values() if config.file.hold_s)
         self._ask_s = math.ceil(held_count / _POLLS_PER_SECOND)
         self._tickets = itertools.count(1)
         self._waiting: dict[int, asyncio.Future[Answer]] = {}
@@ -222,7 +231,7 @@ class SourceApi:
         try:
             await asyncio.gather(*tasks)
         finally:
-            # The port is opened again after a change of the sources, so nothing may stay behind.
+            # The port is opened again after a change of the sources, so every socket must close.
             for listener in getattr(server, "servers", ()):
                 listener.close()
             for connection in list(server.server_state.connections):
@@ -243,12 +252,12 @@ class SourceApi:
     async def _renew(self) -> None:
         """Reload the TLS certificate when it changes."""
         certificate = self._credentials.certificate
-        before = _modified_time(certificate)
+        loaded_mtime = _modified_time(certificate)
         while True:
             await asyncio.sleep(_RENEW_S)
-            now = _modified_time(certificate)
-            if now != before and self._context is not None:
-                before = now
+            mtime = _modified_time(certificate)
+            if mtime != loaded_mtime and self._context is not None:
+                loaded_mtime = mtime
                 self._credentials.load_into(self._context)
 
     def _post(self, message: QuestionEvent) -> None:
@@ -267,28 +276,28 @@ class SourceApi:
                 self._open[question] = opening, time.monotonic() + window_s
                 self._changed[question].set()
                 self._changed[question] = asyncio.Event()
-            case SourceAnswer(ticket, _, answer):
-                self._resolve(ticket, answer)
+            case SourceAnswer(ticket, _, response):
+                self._resolve(ticket, response)
             case RoundClosed(held):
                 for source in held:
                     self._lapses.setdefault((question, source), asyncio.Event())
             case Lapsed(sources):
                 for source in sources:
                     self._lapses.pop((question, source), asyncio.Event()).set()
-            case RoundOver(_, answer, tickets):
+            case RoundOver(_, response, tickets):
                 self._running.discard(question)
                 for ticket in tickets:
-                    self._resolve(ticket, answer)
-                if answer.reason == "figure":
-                    self._resolve_requests(question, answer)
+                    self._resolve(ticket, response)
+                if response.reason == "figure":
+                    self._resolve_requests(question, response)
             case Failed(_, reason, is_final) if is_final:
                 self._running.discard(question)
                 self._resolve_requests(question, Answer("none", reason))
 
     def _resolve(self, ticket: int, answer: Answer) -> None:
-        waiting = self._waiting.get(ticket)
-        if waiting is not None and not waiting.done():
-            waiting.set_result(answer)
+        future = self._waiting.get(ticket)
+        if future is not None and not future.done():
+            future.set_result(answer)
 
     def _resolve_requests(self, question: str, answer: Answer) -> None:
         for ticket in self._asking[question]:
@@ -300,53 +309,57 @@ class SourceApi:
         """List the queries in which a source takes part, with their functions."""
         source = request.query_params.get("source", "")
         functions = {
-            name: agreed.file.function
-            for name, agreed in self._questions.items()
-            if source in agreed.rows
+            name: config.file.function
+            for name, config in self._questions.items()
+            if source in config.rows
         }
         return _json(functions, 200) if functions else _to_response(_unknown_source(source))
 
     async def _round(self, request: Request) -> Response:
         """Respond as soon as a round accepts readings; 204 if none opens before the timeout."""
         source, after = request.query_params.get("source", ""), request.query_params.get("after")
-        question = request.query_params.get("question", "")
-        agreed = self._questions.get(question)
-        if agreed is None or source not in agreed.rows:
+        query_name = request.query_params.get("question", "")
+        config = self._questions.get(query_name)
+        if config is None or source not in config.rows:
             return _to_response(_unknown_source(source))
         last = int(after) if after is not None and after.isdecimal() else 0
         deadline, has_waited = time.monotonic() + POLL_S, False
         while True:
-            if question in self._open:
-                opening, closes = self._open[question]
-                left = closes - time.monotonic()
+            if query_name in self._open:
+                opening, closing_time = self._open[query_name]
+                remaining_s = closing_time - time.monotonic()
                 # A busy coordinator may answer after the window, but a held reading still counts.
-                if opening.number > last and (left > 0 or (has_waited and agreed.file.hold_s)):
-                    if not agreed.file.hold_s:
-                        await asyncio.sleep(turn_s(agreed, source) - agreed.file.window_s + left)
-                    return _json(self._offer(agreed, source, opening, closes), 200)
+                if opening.number > last and (
+                    remaining_s > 0 or (has_waited and config.file.hold_s)
+                ):
+                    if not config.file.hold_s:
+                        await asyncio.sleep(
+                            turn_s(config, source) - config.file.window_s + remaining_s
+                        )
+                    return _json(self._offer(config, source, opening, closing_time), 200)
             try:
                 async with asyncio.timeout(deadline - time.monotonic()):
-                    has_waited = await self._changed[question].wait()
+                    has_waited = await self._changed[query_name].wait()
             except TimeoutError:
                 return Response(status_code=204)
 
     def _offer(self, agreed: Agreed, source: str, opening: Opening, closes: float) -> RoundOffer:
-        form, left = agreed.form(source), max(round(closes - time.monotonic(), 3), 0.0)
+        encoding, remaining_s = agreed.form(source), max(round(closes - time.monotonic(), 3), 0.0)
         every_s, hold_s = agreed.file.every_s, agreed.file.hold_s or 0
-        ask_s = max(self._ask_s, min(every_s, int(POLL_S))) if hold_s else 0
-        offer = RoundOffer(opening, left, every_s, hold_s=hold_s, ask_s=ask_s)
-        key = "order" if isinstance(form, OrderForm) else "form"
-        return msgspec.structs.replace(offer, **{key: form})
+        poll_interval_s = max(self._ask_s, min(every_s, int(POLL_S))) if hold_s else 0
+        offer = RoundOffer(opening, remaining_s, every_s, hold_s=hold_s, ask_s=poll_interval_s)
+        key = "order" if isinstance(encoding, OrderForm) else "form"
+        return msgspec.structs.replace(offer, **{key: encoding})
 
     async def _held(self, request: Request) -> Response:
         """Respond as soon as a source's reading is no longer held; 204 while it still is."""
         parameters = request.query_params
-        lapse = self._lapses.get((parameters.get("question", ""), parameters.get("source", "")))
-        if lapse is not None and parameters.get("wait") == "0":
+        expiry = self._lapses.get((parameters.get("question", ""), parameters.get("source", "")))
+        if expiry is not None and parameters.get("wait") == "0":
             return Response(status_code=204)
         try:
-            if lapse is not None:
-                await asyncio.wait_for(lapse.wait(), POLL_S)
+            if expiry is not None:
+                await asyncio.wait_for(expiry.wait(), POLL_S)
         except TimeoutError:
             return Response(status_code=204)
         return _to_response(Answer("again", "the parties hold no reading of this source"))
@@ -362,30 +375,30 @@ class SourceApi:
         reading = await _body(request, Reading)
         if isinstance(reading, Answer):
             return _to_response(reading)
-        answer, submission = await self._forward(request, reading), reading.submission
-        if not answer.pages or "excerpt" not in request.query_params:
-            return _to_response(answer)
-        pages = pages_for(answer.pages, submission.client, wire.mark_of(submission.correction))
-        return _json(Answer("figure", summary=answer.summary, pages=pages), 200)
+        response, submission = await self._forward(request, reading), reading.submission
+        if not response.pages or "excerpt" not in request.query_params:
+            return _to_response(response)
+        pages = pages_for(response.pages, submission.client, wire.mark_of(submission.correction))
+        return _json(Answer("figure", summary=response.summary, pages=pages), 200)
 
     async def _forward(self, request: Request, message: Joining | Reading) -> Answer:
-        question = request.query_params.get("question", "")
-        if question not in self._questions:
-            return Answer("unknown", f"{question[:80]!r} is not a query of this committee")
-        ticket, file = next(self._tickets), self._questions[question].file
+        query_name = request.query_params.get("question", "")
+        if query_name not in self._questions:
+            return Answer("unknown", f"{query_name[:80]!r} is not a query of this committee")
+        ticket, file = next(self._tickets), self._questions[query_name].file
         wait_s = self._answer_s + (file.every_s if file.hold_s else 0)
         return await self._await_reply(
-            ticket, QuestionEvent(question, Handed(ticket, message)), wait_s
+            ticket, QuestionEvent(query_name, Handed(ticket, message)), wait_s
         )
 
     async def _await_reply(self, ticket: int, event: QuestionEvent, wait_s: float) -> Answer:
         """Post an event to the state machine and wait for the reply to its ticket."""
-        waiting = self._waiting[ticket] = asyncio.Future[Answer]()
+        future = self._waiting[ticket] = asyncio.Future[Answer]()
         try:
             async with asyncio.timeout(wait_s):
                 await self._started.wait()
                 self._post(event)
-                return await waiting
+                return await future
         except TimeoutError:
             return Answer("busy", "the parties have not answered in time; ask again")
         finally:
@@ -393,15 +406,15 @@ class SourceApi:
 
     async def _leave(self, request: Request) -> Response:
         """Remove a source at its own request, which is signed with the key of its invitation."""
-        leaving = await _body(request, Asking)
-        if isinstance(leaving, Answer):
-            return _to_response(leaving)
-        source = leaving.node
-        agreed = next((query for query in self._questions.values() if source in query.rows), None)
-        if agreed is None:
+        signed_request = await _body(request, Asking)
+        if isinstance(signed_request, Answer):
+            return _to_response(signed_request)
+        source = signed_request.node
+        config = next((query for query in self._questions.values() if source in query.rows), None)
+        if config is None:
             return _to_response(_unknown_source(source))
         if not wire.is_signed_request(
-            agreed.committee, wire.LEAVING, agreed.invitation(source), leaving
+            config.committee, wire.LEAVING, config.invitation(source), signed_request
         ):
             return _to_response(Answer("refused", "it is not signed with the source's invitation"))
         if self._sources is None:
@@ -417,11 +430,14 @@ class SourceApi:
 
     async def _list_changes(self, request: Request) -> Response:
         """Send a party the changes of the sources; 204 if it already has as many."""
-        asking = await _body(request, Asking)
-        if isinstance(asking, Answer):
-            return _to_response(asking)
-        committee, key = next(iter(self._questions.values())).committee, self._keys.get(asking.node)
-        if not wire.is_signed_request(committee, wire.LISTING, key or b"", asking):
+        signed_request = await _body(request, Asking)
+        if isinstance(signed_request, Answer):
+            return _to_response(signed_request)
+        committee, key = (
+            next(iter(self._questions.values())).committee,
+            self._keys.get(signed_request.node),
+        )
+        if not wire.is_signed_request(committee, wire.LISTING, key or b"", signed_request):
             return _to_response(Answer("refused", _NOT_A_MEMBER))
         if self._sources is None:
             return _to_response(Answer("refused", _FIXED))
@@ -431,30 +447,30 @@ class SourceApi:
 
     async def _ask(self, request: Request) -> Response:
         """Respond with the next result, starting a round for it if none is due."""
-        asking = await _body(request, Asking)
-        if isinstance(asking, Answer):
-            return _to_response(asking)
-        question = request.query_params.get("question", "")
-        refused = self._refusal(asking, question)
-        if refused is not None:
-            return _to_response(refused)
-        self._last_request_s[asking.node, question] = asking.time_s
-        ticket, file = next(self._tickets), self._questions[question].file
-        self._asking[question].add(ticket)
-        repeating = asyncio.create_task(self._repeat_request(question, ticket))
+        signed_request = await _body(request, Asking)
+        if isinstance(signed_request, Answer):
+            return _to_response(signed_request)
+        query_name = request.query_params.get("question", "")
+        rejection = self._refusal(signed_request, query_name)
+        if rejection is not None:
+            return _to_response(rejection)
+        self._last_request_s[signed_request.node, query_name] = signed_request.time_s
+        ticket, file = next(self._tickets), self._questions[query_name].file
+        self._asking[query_name].add(ticket)
+        repeating = asyncio.create_task(self._repeat_request(query_name, ticket))
         try:
-            event = QuestionEvent(question, Requested(int(time.time())))
+            event = QuestionEvent(query_name, Requested(int(time.time())))
             wait_s = self._answer_s + ROUND_WINDOWS * file.window_s
             return _to_response(await self._await_reply(ticket, event, wait_s))
         finally:
             repeating.cancel()
-            self._asking[question].discard(ticket)
+            self._asking[query_name].discard(ticket)
 
     async def _repeat_request(self, question: str, ticket: int) -> None:
         """Post a request again until it is answered.
 
         The state machine ignores it while a round is running. If that round has already published
-        its result and only waits for the last verdict, no result would follow.
+        its result and only waits for the last party's report, no result would follow.
         """
         while True:
             await asyncio.sleep(_REPEAT_S)
@@ -462,18 +478,20 @@ class SourceApi:
                 self._post(QuestionEvent(question, Requested(int(time.time()))))
 
     def _refusal(self, asking: Asking, question: str) -> Answer | None:
-        agreed = self._questions.get(question)
-        if agreed is None:
-            known = ", ".join(self._questions) or "it has only one, without a name"
-            return Answer("unknown", f"{question[:80]!r} is not a query of this committee: {known}")
-        if not agreed.file.on_request:
+        config = self._questions.get(question)
+        if config is None:
+            query_names = ", ".join(self._questions) or "it has only one, without a name"
+            return Answer(
+                "unknown", f"{question[:80]!r} is not a query of this committee: {query_names}"
+            )
+        if not config.file.on_request:
             return Answer("refused", "the committee has not agreed on results between intervals")
         key = self._keys.get(asking.node, b"")
-        if not wire.is_signed_request(agreed.name, wire.ASKING, key, asking):
+        if not wire.is_signed_request(config.name, wire.ASKING, key, asking):
             return Answer("refused", _NOT_A_MEMBER)
         is_fresh = abs(time.time() - asking.time_s) <= _REQUEST_AGE_MAX_S
         if not is_fresh or asking.time_s <= self._last_request_s.get((asking.node, question), 0):
-            return Answer("refused", "it was signed at another time; is the clock right?")
+            return Answer("refused", "its timestamp is stale or reused; is the clock right?")
         return None
 
 
@@ -512,7 +530,7 @@ async def clocks(questions: Mapping[str, Agreed], post: Callable[[QuestionEvent]
         return lambda ended: post(QuestionEvent(name, ended))
 
     await asyncio.gather(
-        *(clock(agreed.file.every_s, due(name)) for name, agreed in questions.items())
+        *(clock(config.file.every_s, due(name)) for name, config in questions.items())
     )
 
 
@@ -520,17 +538,16 @@ async def clock(every_s: int, post: Callable[[Due], None]) -> None:
     """Signal the end of each interval, until cancelled; intervals divide the UTC day."""
     while True:
         due = (math.floor(time.time() / every_s) + 1) * every_s
-        while (left := due - time.time()) > 0:
-            await asyncio.sleep(
-                min(left, _CLOCK_POLL_S)
-            )  # A clock that is set right counts at once.
+        while (remaining_s := due - time.time()) > 0:
+            # Short sleeps let a correction of the system clock take effect promptly.
+            await asyncio.sleep(min(remaining_s, _CLOCK_POLL_S))
         post(Due(due))
 
 
 async def _body(request: Request, kind: type[T]) -> T | Answer:
     content = bytearray()
-    async for piece in request.stream():
-        content += piece
+    async for chunk in request.stream():
+        content += chunk
         if len(content) > _BODY_MAX:
             return Answer("too long", f"a message has at most {_BODY_MAX} bytes")
     try:
@@ -544,8 +561,8 @@ def _unknown_source(source: str) -> Answer:
 
 
 def _to_response(answer: Answer) -> Response:
-    whole = msgspec.structs.replace(answer, summary="", pages=())
-    return _json(whole, _CODES.get(answer.reason, 200))
+    without_excerpt = msgspec.structs.replace(answer, summary="", pages=())
+    return _json(without_excerpt, _CODES.get(answer.reason, 200))
 
 
 def _json(message: Any, code: int) -> Response:

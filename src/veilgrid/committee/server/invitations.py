@@ -1,4 +1,8 @@
-"""Write the invitations of a committee's sources, and add or remove a source while it runs."""
+"""Write the invitations of a committee's sources, and add or remove a source while it runs.
+
+A *source* is a meter or device that submits a reading. An *invitation* is the credential file with
+which a source registers its own keys.
+"""
 
 from collections.abc import Mapping, Sequence
 from pathlib import Path
@@ -32,7 +36,7 @@ def write_invitations(
     """Write an invitation for each source and return the paths; no file is overwritten."""
     deployment = read_deployment(folder / DEPLOYMENT)
     coordinator = next(entry for entry in deployment.process if entry.role == "coordinator")
-    authority = (folder / "keys" / f"{coordinator.node}.ca.pem").read_text(encoding="ascii")
+    ca_certificate = (folder / "keys" / f"{coordinator.node}.ca.pem").read_text(encoding="ascii")
     parties = tuple(
         PartyKey(entry.node, entry.verify_key)
         for entry in deployment.process
@@ -48,7 +52,7 @@ def write_invitations(
             host=coordinator.host,
             port=coordinator.source_port or 0,
             coordinator=coordinator.node,
-            authority=authority,
+            authority=ca_certificate,
             parties=parties,
             degree=deployment.degree or (len(parties) - 1) // 2,
             key=signer.seed.reveal_to("its source").hex(),

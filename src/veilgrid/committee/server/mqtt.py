@@ -3,8 +3,9 @@
     PREFIX/COMMITTEE/figure             the latest signed result, as in the results log
     PREFIX/COMMITTEE/QUESTION/figure    the same for a committee with several queries
 
-Both are retained. Home Assistant's sensor reads a copy at ``…/state`` that is neither retained nor
-sent again after a reconnect, because that would revive a value that has expired.
+In topics and JSON, ``figure`` is a signed result and ``question`` is the name of a query. Both
+topics are retained. Home Assistant's sensor reads a copy at ``…/state`` that is neither retained
+nor sent again after a reconnect, because that would revive a value that has expired.
 """
 
 from collections.abc import Callable
@@ -63,7 +64,7 @@ class FigureTopics:
     def _report_outage(self, reason: str) -> None:
         if not self._is_outage_reported:
             self._is_outage_reported = True
-            self._notify(f"the broker at {self._broker.address} {reason}; it is tried again")
+            self._notify(f"the broker at {self._broker.address} {reason}; retrying")
 
 
 def _state_topic(figure_topic: str) -> str:

@@ -1,4 +1,9 @@
-"""The long-running process of a committee's party or coordinator."""
+"""The long-running process of a committee's party or coordinator.
+
+A *source* is a meter or device that submits a reading, and a *round* is one execution of a query on
+one reading per source. The process runs one state machine per query and acts on their *outcomes*.
+Results are logged in the folder ``figures``.
+"""
 
 import asyncio
 import logging
@@ -83,10 +88,10 @@ def current_queries(settings: Settings) -> dict[str, Agreed]:
 
 def timing_of(settings: Settings, agreed: Agreed) -> Timing:
     """Return the parties' timeouts for sources and for each other."""
-    patience_s = settings.deployment.patience_s
+    timeout_s = settings.deployment.patience_s
     return Timing(
-        intake_ns=int((agreed.file.window_s + patience_s) * 1e9),
-        patience_ns=int(patience_s * 1e9 / _PATIENCE_COUNT),
+        intake_ns=int((agreed.file.window_s + timeout_s) * 1e9),
+        patience_ns=int(timeout_s * 1e9 / _PATIENCE_COUNT),
         patience_count=_PATIENCE_COUNT,
     )
 
@@ -118,16 +123,16 @@ class CommitteeProcess:
         results = ResultsLog(folder / f"{settings.node}.jsonl")
         self.board.lines.extend(results.recent)
         broker = settings.broker
-        topics = None if broker is None else FigureTopics(broker, _log.warning)
-        if topics is not None:
+        publisher = None if broker is None else FigureTopics(broker, _log.warning)
+        if publisher is not None:
             for line in results.recent:
-                topics.publish(line, figure_in(line))
+                publisher.publish(line, figure_in(line))
         for number in (signal.SIGTERM, signal.SIGINT):
             signal.signal(number, lambda *_: self._stopped.set())
 
         async def main() -> int:
             changes = load_changes(settings)
-            while await self._serve(changes, results, topics) and not self._stopped.is_set():
+            while await self._serve(changes, results, publisher) and not self._stopped.is_set():
                 count, changes = len(changes), load_changes(settings)
                 for change in changes[count:]:
                     _log.info("%s", describe_change(change))
@@ -136,8 +141,8 @@ class CommitteeProcess:
         try:
             return run_guarded(until_fatal(main()))
         finally:
-            if topics is not None:
-                topics.close()
+            if publisher is not None:
+                publisher.close()
 
     async def _serve(
         self, changes: SourceChanges, results: ResultsLog, topics: FigureTopics | None
@@ -145,7 +150,7 @@ class CommitteeProcess:
         """Serve one list of sources; return True when it has changed, and False after a stop.
 
         The list is part of what peers compare when they connect, so processes with different lists
-        never compute together. With a new list, the machines resume from their journals.
+        never compute together. With a new list, the state machines resume from their journals.
         """
         settings = replace(self.settings, revision=msgspec.json.encode(changes) if changes else b"")
         queries = configure_queries(settings, changes)
@@ -159,13 +164,13 @@ class CommitteeProcess:
             wait_s=self.wait_s,
             linger_s=0.0,
             stays=True,
-            tell=lambda text, is_bad: _log.log(30 if is_bad else 20, "%s", text),
+            tell=lambda text, is_warning: _log.log(30 if is_warning else 20, "%s", text),
             on_outcome=partial(self._on_outcome, results, api, topics),
             board=self.board,
             is_stopped=self._stopped.is_set,
         )
-        part = _part(settings, queries, api, processes.append)
-        serving = asyncio.create_task(serve(settings, part, options))
+        role = _part(settings, queries, api, processes.append)
+        serving = asyncio.create_task(serve(settings, role, options))
         changed = asyncio.create_task(_wait_for_change(settings, changes, api, timeout_s))
         tasks: list[asyncio.Task[Any]] = [serving, changed]
         if api is not None:  # It listens at once, because the parties may need the new list first.
@@ -187,17 +192,17 @@ class CommitteeProcess:
             await asyncio.gather(*tasks, return_exceptions=True)
 
     def _time_round(self, question: str, outcome: object) -> None:
-        """Measure the parts of a round at the coordinator, from the end of its interval."""
-        moments = self._moments_s.setdefault(question, [])
+        """Measure the phases of a round at the coordinator, from the end of its interval."""
+        phase_starts = self._moments_s.setdefault(question, [])
         match outcome:
             case RoundOpened(opening):
-                moments[:] = opening.time_s, time.time()
+                phase_starts[:] = opening.time_s, time.time()
             case RoundClosed():
-                moments.append(time.time())
-            case Published() if len(moments) == len(_PARTS):
-                spans = [end - start for start, end in pairwise([*moments, time.time()])]
-                parts = dict(zip(_PARTS, spans, strict=True))
-                self.board.update(round_s={**self.board.status.round_s, question: parts})
+                phase_starts.append(time.time())
+            case Published() if len(phase_starts) == len(_PARTS):
+                durations = [end - start for start, end in pairwise([*phase_starts, time.time()])]
+                phases = dict(zip(_PARTS, durations, strict=True))
+                self.board.update(round_s={**self.board.status.round_s, question: phases})
 
     def _on_outcome(
         self,
@@ -206,24 +211,24 @@ class CommitteeProcess:
         topics: FigureTopics | None,
         event: QuestionEvent,
     ) -> None:
-        question, outcome = event.question, event.what
-        head = f"{question}: " if question else ""
-        self._time_round(question, outcome)
+        query_name, outcome = event.question, event.what
+        prefix = f"{query_name}: " if query_name else ""
+        self._time_round(query_name, outcome)
         match outcome:
             case Published(number, line):
-                if file.write(line, question, number):
+                if file.write(line, query_name, number):
                     result = figure_in(line)
-                    _log.info("%s%s", head, summarise_result(result))
+                    _log.info("%s%s", prefix, summarise_result(result))
                     self.board.figure(line, result["time"])
                     if topics is not None:
                         topics.publish(line, result)
             case Failed(_, reason, is_final):
-                _log.warning("%s%s", head, f"no result: {reason}" if is_final else reason)
+                _log.warning("%s%s", prefix, f"no result: {reason}" if is_final else reason)
                 if is_final:
                     failed = self.board.status.intervals_failed + 1
                     self.board.update(intervals_failed=failed)
                     if api is not None:
-                        api.hear(question, outcome)
+                        api.hear(query_name, outcome)
             case RoundOpened() | SourceAnswer() | RoundOver() | RoundClosed() | Lapsed() if (
                 api is not None
             ):
@@ -231,22 +236,22 @@ class CommitteeProcess:
                     "late",
                     "refused",
                 ):
-                    _log.warning("%s%s: %s", head, outcome.source, outcome.answer.detail)
-                api.hear(question, outcome)
+                    _log.warning("%s%s: %s", prefix, outcome.source, outcome.answer.detail)
+                api.hear(query_name, outcome)
             case Outcome(number, _, kind, _, reason, culprits) if kind in ("silent", "cheated"):
                 names = ", ".join(culprits) or "somebody"
                 cause = reason or "failed"
-                _log.warning("%sround %d: %s (%s: %s)", head, number, cause, kind, names)
+                _log.warning("%sround %d: %s (%s: %s)", prefix, number, cause, kind, names)
 
 
 async def _keep_time(me: NodeId, questions: Mapping[str, Agreed], member: NodeProcess) -> None:
-    """Post the local time to a party's machine, so that it need not trust the coordinator's."""
+    """Post the local time to a party, so that it need not trust the coordinator's clock."""
 
-    def post(due: QuestionEvent) -> None:
-        member.post(Received(me, due))
+    def post(event: QuestionEvent) -> None:
+        member.post(Received(me, event))
 
-    for name, agreed in questions.items():
-        every_s = agreed.file.every_s
+    for name, config in questions.items():
+        every_s = config.file.every_s
         post(QuestionEvent(name, Due(math.floor(time.time() / every_s) * every_s)))
     await clocks(questions, post)
 
@@ -297,8 +302,8 @@ def _part(
             _warm_up(questions)
         return QueryMultiplexer(
             {
-                name: make(settings, agreed, _without_removed(agreed, records_of(name, records)))
-                for name, agreed in questions.items()
+                name: make(settings, config, _without_removed(config, records_of(name, records)))
+                for name, config in questions.items()
             }
         )
 

@@ -1,4 +1,8 @@
-"""Request a result from a committee between two intervals, as one of its members."""
+"""Request a result from a committee between two intervals, as one of its members.
+
+In files, JSON and on the wire, a signed result is called ``figure`` and the name of a query
+``question``.
+"""
 
 import time
 from urllib.parse import urlencode
@@ -13,8 +17,8 @@ from veilgrid.source.https import CoordinatorConnection
 def connect_to_coordinator(settings: Settings) -> CoordinatorConnection:
     """Return a connection from one of a committee's processes to the coordinator's HTTPS API."""
     entry = next(entry for entry in settings.deployment.process if entry.role == "coordinator")
-    authority = settings.credentials.authority.read_text(encoding="ascii")
-    return CoordinatorConnection(entry.host, entry.source_port or 0, entry.node, authority)
+    ca_certificate = settings.credentials.authority.read_text(encoding="ascii")
+    return CoordinatorConnection(entry.host, entry.source_port or 0, entry.node, ca_certificate)
 
 
 def request_result(settings: Settings, question: str, wait_s: float) -> bytes:
@@ -42,18 +46,18 @@ def request_result(settings: Settings, question: str, wait_s: float) -> bytes:
     connection = connect_to_coordinator(settings)
     try:
         path = f"/ask?{urlencode({'question': question})}"
-        answer = connection.ask("POST", path, request, wire.Answer, wait_s)
+        response = connection.ask("POST", path, request, wire.Answer, wait_s)
     finally:
         connection.close()
-    if answer is not None and answer.reason == "figure":
-        figure = answer.figure.encode()
-        (checked,) = check_lines([figure], deployment)
+    if response is not None and response.reason == "figure":
+        line = response.figure.encode()
+        (checked,) = check_lines([line], deployment)
         if checked.problem:
             raise TransportError(f"the answer {checked.problem}")
-        return figure
-    detail = "no answer" if answer is None else answer.detail
-    if answer is not None and answer.reason in ("unknown", "refused"):
+        return line
+    detail = "no answer" if response is None else response.detail
+    if response is not None and response.reason in ("unknown", "refused"):
         raise InputError(
-            [Finding("--question" if answer.reason == "unknown" else deployment.name, detail)]
+            [Finding("--question" if response.reason == "unknown" else deployment.name, detail)]
         )
     raise TransportError(detail)

@@ -1,4 +1,9 @@
-"""A committee's log of signed results, and a one-line summary of a result."""
+"""A committee's log of signed results, and a one-line summary of a result.
+
+In files, JSON and on the wire, a signed result is called ``figure`` and the name of a query
+``question``. A *source* is a meter or device that submits a reading, and a *round* is one execution
+of a query on one reading per source.
+"""
 
 import json
 import logging
@@ -29,8 +34,8 @@ class ResultsLog:
             os.truncate(path, path.stat().st_size - len(torn))
         self.recent = lines[-FIGURES_MAX:]
         self._last: dict[str, int] = {}
-        for figure in map(figure_in, lines):
-            self._last[figure.get("question", "")] = figure["round"]
+        for result in map(figure_in, lines):
+            self._last[result.get("question", "")] = result["round"]
 
     def write(self, line: bytes, question: str, number: int) -> bool:
         """Append a result; return False if the log already has it."""
@@ -46,8 +51,8 @@ def last_lines(path: Path) -> tuple[list[bytes], bytes]:
     """Return the last complete lines of a file and any incomplete line after them."""
     with path.open("rb") as file:
         start = file.seek(max(file.seek(0, os.SEEK_END) - TAIL_BYTES, 0))
-        *lines, rest = file.read().split(b"\n")
-    return lines[1 if start else 0 :], rest
+        *lines, incomplete = file.read().split(b"\n")
+    return lines[1 if start else 0 :], incomplete
 
 
 def figure_in(line: bytes) -> dict[str, Any]:
@@ -58,17 +63,17 @@ def figure_in(line: bytes) -> dict[str, Any]:
 
 def why_withheld(figure: dict[str, Any]) -> str:
     """Return the reason why a result has no value; empty if it was not withheld."""
-    faults = figure.get("electrical_check", {}).get("faults", [])
-    return figure.get("withheld") or "; ".join(faults)
+    problems = figure.get("electrical_check", {}).get("faults", [])
+    return figure.get("withheld") or "; ".join(problems)
 
 
 def summarise_result(figure: dict[str, Any]) -> str:
     """Summarise a result in one line."""
-    head = f"round {figure['round']}"
+    prefix = f"round {figure['round']}"
     if figure.get("volume") == 0:
-        return f"{head}: nobody of {figure['accepted']} sources trades"
+        return f"{prefix}: nobody of {figure['accepted']} sources trades"
     if figure["value"] is None:
-        return f"{head}: withheld: {why_withheld(figure)}"
+        return f"{prefix}: withheld: {why_withheld(figure)}"
     count = figure["accepted"] + len(figure["rejected"])
     accepted = f"{figure['accepted']} of {count} sources"
-    return f"{head}: {figure['function']} {figure['value']:.6g} from {accepted}"
+    return f"{prefix}: {figure['function']} {figure['value']:.6g} from {accepted}"

@@ -1,4 +1,10 @@
-"""Create a new committee's folder: membership file, queries, keys and the sources' invitations."""
+"""Create a new committee's folder: membership file, queries, keys and the sources' invitations.
+
+A *source* is a meter or device that submits a reading. An *invitation* is the credential file with
+which a source registers its own keys. In options, files and JSON, a query is called ``question``.
+In ``deployment.toml``, ``register`` names the file with the queries, and ``patience_s`` is the
+timeout for an unresponsive party.
+"""
 
 import hashlib
 import json
@@ -97,23 +103,25 @@ def create_committee(folder: Path, plan: CommitteePlan) -> tuple[list[ProcessEnt
         The folder exists and is not empty, or cannot be written.
     """
     requests = [read_request(path) for path in plan.requests]
-    remarks = _check(plan, requests)
-    return create_folder(folder, lambda part, home: _fill(part, plan, requests, home)), remarks
+    warnings = _check(plan, requests)
+    return create_folder(
+        folder, lambda temporary, destination: _fill(temporary, plan, requests, destination)
+    ), warnings
 
 
 def _check(plan: CommitteePlan, requests: Sequence[SigningRequest]) -> list[str]:
     """Reject invalid settings, and return warnings about the valid ones."""
-    others = [process.entry for request in requests for process in request.processes]
-    count = plan.parties + len([process for process in others if process.role == "party"])
+    remote_processes = [process.entry for request in requests for process in request.processes]
+    count = plan.parties + len([process for process in remote_processes if process.role == "party"])
     findings = list(committee_findings({"party": count, "coordinator": 1}, "--parties"))
     findings += [
         Finding(
             "--request", f"{process.node} has role {process.role}", "a committee takes parties only"
         )
-        for process in others
+        for process in remote_processes
         if process.role != "party"
     ]
-    names = [process.node for process in others]
+    names = [process.node for process in remote_processes]
     findings += [
         Finding("--request", f"{name} is asked for twice")
         for name in sorted(set(names))
@@ -140,11 +148,11 @@ def _check(plan: CommitteePlan, requests: Sequence[SigningRequest]) -> list[str]
         raise InputError(findings)
     party_names = [NodeId(f"party-{number}") for number in range(count)]
     # Building the queries reports unusable bounds or noise here instead of on every host.
-    agreed = agreed_on(plan.name, questions_of(plan.file), party_names, plan.degree or degree_max)
+    configs = agreed_on(plan.name, questions_of(plan.file), party_names, plan.degree or degree_max)
     return [
-        f"{name}: {remark}" if name else remark
-        for name, query in agreed.items()
-        for remark in (*query.computation.remarks, *([_HOLD_WARNING] if query.file.hold_s else []))
+        f"{name}: {warning}" if name else warning
+        for name, query in configs.items()
+        for warning in (*query.computation.remarks, *([_HOLD_WARNING] if query.file.hold_s else []))
     ]
 
 
@@ -183,9 +191,9 @@ def _fill(
     processes = local + [process.entry for request in requests for process in request.processes]
     keys.certify(requests, plan.valid_days)
     signers = {source.name: fresh_signer() for source in plan.file.source}
-    question = question_text(plan.file, signers)
-    write_public(folder / QUESTION, question)
-    write_new(folder / DEPLOYMENT, _deployment_text(plan, processes, question))
+    committee_text = question_text(plan.file, signers)
+    write_public(folder / QUESTION, committee_text)
+    write_new(folder / DEPLOYMENT, _deployment_text(plan, processes, committee_text))
     for process in processes:
         port = (process.port or 0) + STATUS_PORT
         status = f"127.0.0.1:{port if port <= PORT_MAX else 0}"
@@ -213,8 +221,8 @@ def question_text(file: CommitteeFile | QuestionsFile, signers: Mapping[str, Sig
     lines += [f"format = {file.format}"]
     if isinstance(file, QuestionsFile):
         for query in file.question:
-            head = ["", "[[question]]", f'name = "{query.name}"']
-            lines += [*head, *_lines(query, leaving_out=("name",))]
+            header = ["", "[[question]]", f'name = "{query.name}"']
+            lines += [*header, *_lines(query, leaving_out=("name",))]
     else:
         lines += _lines(file, leaving_out=("format", "source"))
     for source in file.source:

@@ -1,4 +1,8 @@
-"""Wait for the next change of a committee's sources, at the coordinator or at a party."""
+"""Wait for the next change of a committee's sources, at the coordinator or at a party.
+
+A *source* is a meter or device that submits a reading, and a *round* is one execution of a query on
+one reading per source.
+"""
 
 import asyncio
 import logging
@@ -24,7 +28,7 @@ async def wait_for_local_change(
 ) -> None:
     """Return when the coordinator's list has changed and no round would be interrupted.
 
-    Rounds may overlap without a pause, so the wait for a quiet moment ends after ``timeout_s``.
+    Rounds may overlap without a pause, so the wait for an idle moment ends after ``timeout_s``.
     """
     while load_changes(settings) == applied:
         await asyncio.sleep(_POLL_S)

@@ -1,4 +1,9 @@
-"""Verify the signatures in a committee's results log."""
+"""Verify the signatures in a committee's results log.
+
+In files, JSON and on the wire, a signed result is called ``figure`` and the name of a query
+``question``. ``degree`` is the degree of the Shamir sharing, and thus the number of parties that
+may be corrupt.
+"""
 
 import json
 from collections.abc import Iterable
@@ -31,9 +36,9 @@ def check_lines(lines: Iterable[bytes], deployment: DeploymentFile) -> list[Chec
         problem = ""
         try:
             signed = msgspec.json.decode(line, type=SignedFigure)
-            figure = json.loads(bytes(signed.figure))
-            committee, round_ = figure["committee"], int(figure["round"])
-            question = msgspec.convert(figure.get("question", ""), str)
+            result = json.loads(bytes(signed.figure))
+            committee, round_ = result["committee"], int(result["round"])
+            query_name = msgspec.convert(result.get("question", ""), str)
         except (
             ValueError,
             KeyError,
@@ -42,7 +47,7 @@ def check_lines(lines: Iterable[bytes], deployment: DeploymentFile) -> list[Chec
             RecursionError,
             msgspec.DecodeError,
         ):
-            verdicts.append(CheckedFigure(number, "is no signed figure"))
+            verdicts.append(CheckedFigure(number, "is not a signed result"))
             continue
         signers = signers_of(signed, keys)
         if len(signers) <= degree:
@@ -50,8 +55,8 @@ def check_lines(lines: Iterable[bytes], deployment: DeploymentFile) -> list[Chec
             problem = f"is signed by {names}; more than {degree} parties are needed"
         elif committee != deployment.name:
             problem = f"belongs to committee {committee!r}, not {deployment.name!r}"
-        elif round_ <= last_rounds.get(question, 0):
-            problem = f"has round {round_} after round {last_rounds.get(question, 0)}"
-        last_rounds[question] = max(last_rounds.get(question, 0), round_)
+        elif round_ <= last_rounds.get(query_name, 0):
+            problem = f"has round {round_} after round {last_rounds.get(query_name, 0)}"
+        last_rounds[query_name] = max(last_rounds.get(query_name, 0), round_)
         verdicts.append(CheckedFigure(number, problem))
     return verdicts
