@@ -1,7 +1,7 @@
 """Plan, backtest and bill the bundled street, and write one report. `make demo` runs this.
 
 The plan is a `veilgrid run` in a second process, so that it overlaps with the backtest. Each step
-also writes its usual results into a subfolder, and the report names the command that repeats it.
+also writes its normal results into a subfolder, and the report names the command that repeats it.
 """
 
 import re
@@ -106,7 +106,7 @@ def summarise(run: RunRecord, result: veilgrid.Backtest, closed: ClosedBill) -> 
     def money(amount: float) -> str:
         return f"{amount:,.2f} {run.scenario.currency}"
 
-    own = closed.bill.members.set_index("member").loc[MEMBER]
+    row = closed.bill.members.set_index("member").loc[MEMBER]
     members, saving = len(result.sites), result.cost_alone - result.cost
     gaining = sum(site.saving > 0.0 for site in result.sites)
     return {
@@ -122,9 +122,9 @@ def summarise(run: RunRecord, result: veilgrid.Backtest, closed: ClosedBill) -> 
             "members are better off than alone."
         ),
         "Bill": (
-            f"For those days, {MEMBER} {'pays' if own['total'] >= 0 else 'is credited'} "
-            f"{money(abs(own['total']))}. It sold {own['supplied_kwh']:,.0f} kWh to its neighbours "
-            f"and bought {own['received_kwh']:,.0f} kWh from them."
+            f"For those days, {MEMBER} {'pays' if row['total'] >= 0 else 'is credited'} "
+            f"{money(abs(row['total']))}. It sold {row['supplied_kwh']:,.0f} kWh to its neighbours "
+            f"and bought {row['received_kwh']:,.0f} kWh from them."
         ),
     }
 
@@ -135,9 +135,9 @@ def render(out: Path, run: RunRecord, result: veilgrid.Backtest, closed: ClosedB
     environment = Environment(
         loader=ChoiceLoader(loaders), autoescape=True, undefined=StrictUndefined, trim_blocks=True
     )
-    plan_picture = page.run_pictures(View.of(run.scenario.day(), run.tables, "sealed"))[0]
-    pictures = [plan_picture, backtest_page.cumulative_saving(result)]
-    statement = next(one for one in closed.bill.statements if one.member == MEMBER)
+    plan_chart = page.run_pictures(View.of(run.scenario.day(), run.tables, "sealed"))[0]
+    charts = [plan_chart, backtest_page.cumulative_saving(result)]
+    statement = next(entry for entry in closed.bill.statements if entry.member == MEMBER)
     return environment.get_template("demo.html.j2").render(
         title="veilgrid demo",
         summary=summarise(run, result, closed),
@@ -151,8 +151,8 @@ def render(out: Path, run: RunRecord, result: veilgrid.Backtest, closed: ClosedB
         community_price=COMMUNITY_PRICE,
         statement=statement_html(statement, closed.bill.terms),
         accounts=(closed.folder.resolve() / "accounts.html").relative_to(out.resolve()).as_posix(),
-        pictures=pictures,
-        figures=page.embedded({picture.name: picture.figure for picture in pictures}),
+        charts=charts,
+        figures=page.embedded({chart.name: chart.figure for chart in charts}),
         plotly=get_plotlyjs(),
         style=page.asset("page.css"),
         script=page.asset("page.js"),

@@ -1,4 +1,4 @@
-"""A small finished run, made without any solver: every device as it would be uncontrolled."""
+"""A small finished run, built without a solver, in which every device is uncontrolled."""
 
 from collections.abc import Callable
 from typing import Any
@@ -19,7 +19,7 @@ from veilgrid.scenario.scenario import Scenario
 def make_scenario(
     names: list[str], *, has_devices: bool = True, has_limits: bool = True, intervals: int = 8
 ) -> Scenario:
-    """Build a feeder: each bus hangs on the one before the last, so that there are laterals."""
+    """Build a feeder: each bus is a child of the last but one, which gives laterals."""
     buses = [
         Bus(name=BusId(name), kind="customer" if index else "slack")
         for index, name in enumerate(names)
@@ -139,7 +139,7 @@ def record(scenario: Scenario) -> RunRecord:
 
 @pytest.fixture
 def build() -> Callable[..., RunRecord]:
-    """Build a run: names of the buses, then what it has or lacks."""
+    """Return a function that builds a run from bus names and options."""
 
     def built(
         names: list[str], *, has_plan: bool = True, scheme: str = "exchange", **more: Any

@@ -9,7 +9,7 @@ from veilgrid.report.plots.feeder_layout import electrical_distance, place, read
 
 
 def network_of(parents: list[int]) -> Network:
-    """Bus k + 1 hangs on ``parents[k]``; buses are listed backwards to tell order from depth."""
+    """Bus k + 1 is a child of ``parents[k]``; the list is reversed so that order is not depth."""
     names = [BusId(f"n{index}") for index in range(len(parents) + 1)]
     return Network(
         buses=tuple(Bus(name=name) for name in reversed(names)),

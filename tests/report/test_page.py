@@ -27,7 +27,7 @@ VOID = {"meta", "input", "br", "link", "img", "hr"}
 
 
 class Outline(HTMLParser):
-    """Collects what a page holds; every element that opens must close."""
+    """A parser that collects a page's contents and checks that every element is closed."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -86,7 +86,7 @@ def drawable(value: object, key: str = "") -> object:
 
 
 def test_the_page_loads_nothing(record) -> None:
-    """A report that phones home tells others what was planned."""
+    """A network request from a report could leak the plan."""
     page = page_of(record)
     assert page.count(get_plotlyjs()) == 1
     without_plotly = page.replace(get_plotlyjs(), "")
@@ -103,7 +103,7 @@ def test_the_page_loads_nothing(record) -> None:
 
 
 def test_no_button_sends_data_to_a_server(record) -> None:
-    """By default plotly shows one that uploads the figure; ours are named one by one."""
+    """A default button of plotly uploads the figure, so the buttons are listed explicitly."""
     script = page_of(record).replace(get_plotlyjs(), "")
     assert 'modeBarButtons: [["toImage", "zoom2d", "pan2d", "resetScale2d"]]' in script
     assert 'plotlyServerURL: ""' in script
@@ -185,7 +185,7 @@ HOSTILE = [
 
 
 def test_names_cannot_inject_markup(build) -> None:
-    """Bus names come from files of others; they are text and never markup."""
+    """Bus names are untrusted input and must never be interpreted as markup."""
     page = page_of(build(HOSTILE))
     outline = parse(page)
     assert sum(tag == "script" for tag, _ in outline.tags) == 3
@@ -241,7 +241,7 @@ def test_a_run_without_plan_says_so_and_why(build) -> None:
     text = "".join(parse(page_of(record)).text)
     assert "There is no plan" in text
     assert "00:00 (interval 3): bus a reaches 0.9300 pu at best, its lower limit is 0.9500" in text
-    assert "too much in 2 intervals" in text
+    assert "violated in 2 intervals" in text
     assert "What helps: move load" in text
 
 
@@ -378,7 +378,7 @@ def test_a_run_of_one_iteration_has_no_convergence_chart(record) -> None:
 
 
 def test_the_peak_is_where_the_highest_import_lasts_longest() -> None:
-    """A quarter hour at 02:00 as high as the whole hour from 03:00 is not when it peaks."""
+    """If 02:00 to 02:15 and 03:00 to 04:00 are equally high, the peak is at 03:00."""
     assert _peak(np.array([1.0, 5.0, 1.0, 5.0, 5.0, 2.0, 5.0])) == 3
     assert _peak(np.array([-1.0, -3.0])) == 0
     assert _peak(np.array([2.0, 3.0])) == 1

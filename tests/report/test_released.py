@@ -1,4 +1,4 @@
-"""Folders that an earlier state wrote open, show and go on; see tests/released."""
+"""Run folders of earlier versions can be opened, shown and resumed; see tests/released."""
 
 import json
 import shutil
@@ -29,7 +29,7 @@ def runs(tmp_path: Path) -> Path:
 
 
 @pytest.mark.parametrize("name", RUNS)
-def test_a_run_opens_with_its_times_and_its_report_is_rendered_anew(runs, name) -> None:
+def test_a_run_opens_with_its_times_and_its_report_is_rendered_again(runs, name) -> None:
     record = read_run(runs / name)
     assert record.summary == json.loads((runs / name / "run.json").read_text())
     devices, substation = record.tables.devices, record.tables.substation
@@ -48,7 +48,7 @@ def test_the_dashboard_shows_runs(runs) -> None:
 
 
 def test_a_finished_run_is_kept_by_resume(runs) -> None:
-    """Its scheme was the default then; it still is that run's."""
+    """The run keeps its scheme, although the default has changed since."""
     before = (runs / "sealed" / "run.json").read_text()
     code, found, err = invoked(
         "run", RELEASED / "small", "--out", runs / "sealed", "--resume", "--json"
@@ -60,7 +60,7 @@ def test_a_finished_run_is_kept_by_resume(runs) -> None:
 
 @pytest.mark.slow
 def test_an_unfinished_day_is_planned_to_its_end(tmp_path) -> None:
-    """Its committed bids stand for devices as that state modelled them, so they are asked anew."""
+    """The committed bids use the earlier version's device models, so sites bid again."""
     shutil.copytree(RELEASED / "unfinished", tmp_path / "day.unfinished")
     code, found, err = invoked(
         "run", RELEASED / "small", "--out", tmp_path / "day", "--resume", "--json"

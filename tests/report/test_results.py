@@ -1,4 +1,4 @@
-"""A results folder is written whole or not at all, and reads back as it was."""
+"""A results folder is written atomically and reads back unchanged."""
 
 import dataclasses
 import json
@@ -76,7 +76,7 @@ def test_a_foreign_folder_is_rejected_and_unchanged(record, tmp_path) -> None:
 
 
 def test_a_foreign_file_in_a_run_folder_is_not_deleted(record, tmp_path) -> None:
-    """Someone keeps notes beside the results; a second run must not take them along."""
+    """Someone keeps notes beside the results; a second run must not delete them."""
     write_run(tmp_path / "run", record)
     (tmp_path / "run" / "notes.txt").write_text("do not lose")
     with pytest.raises(InputError, match=r"notes\.txt"):
@@ -98,7 +98,7 @@ def test_a_place_that_cannot_be_written_is_reported(record, tmp_path) -> None:
 
 
 def test_a_failure_leaves_what_was_there(record, tmp_path) -> None:
-    """A number that JSON cannot hold breaks off after the tables were written."""
+    """A number that JSON cannot hold causes a failure after the tables were written."""
     write_run(tmp_path / "run", record)
     before = listing(tmp_path)
     broken = dataclasses.replace(record, summary=record.summary | {"cost": float("nan")})

@@ -1,4 +1,4 @@
-"""A plan reaches those who carry it out: set-points and stored energy by device and site."""
+"""The CSV schedules of a plan: set-points and stored energy by device and site."""
 
 import dataclasses
 

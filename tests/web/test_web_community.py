@@ -39,9 +39,9 @@ def community(original, tmp_path):
 
 
 def dashboard(folder, now_s=NOW_S, **options):
-    watch = ProcessWatch(folder)
-    watch.poll()
-    return application(folder / "nodes", watch=watch, clock=lambda: now_s, **options)
+    monitor = ProcessWatch(folder)
+    monitor.poll()
+    return application(folder / "nodes", watch=monitor, clock=lambda: now_s, **options)
 
 
 def show(folder, page, now_s=NOW_S):
@@ -100,7 +100,7 @@ def test_a_host_shows_nothing_of_another_member(original):
 
 
 def test_readers_on_other_machines_need_the_token(original):
-    app = dashboard(original.dso, reader=Token(Secret(TOKEN)))
+    app = dashboard(original.dso, read_token=Token(Secret(TOKEN)))
     paths = ("/", "/member", "/api/member", "/operator", "/api/operator", f"{STATEMENT}.html")
     assert {response.status_code for response in get(app, *paths)} == {401}
     assert {response.status_code for response in get(app, *paths, auth=("", TOKEN))} == {200}

@@ -258,7 +258,7 @@ def test_a_server_for_other_machines_asks_for_the_token_to_read(folder: Path) ->
     from veilgrid.secret import Secret
     from veilgrid.web.middleware import Token
 
-    app = create_app(folder, hosts=["127.0.0.1"], reader=Token(Secret(TOKEN)))
+    app = create_app(folder, hosts=["127.0.0.1"], read_token=Token(Secret(TOKEN)))
     none, wrong, health = (
         get(app, "/api/runs")[0],
         get(app, "/", headers={"authorization": "Bearer invalid"})[0],

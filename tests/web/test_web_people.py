@@ -110,7 +110,7 @@ def test_an_infeasible_day_says_why(tmp_path: Path) -> None:
     released = Path(__file__).parents[1] / "released" / "8e6a087" / "infeasible"
     shutil.copytree(released, tmp_path / "tight")
     page, listed = get(application(tmp_path), "/runs/tight", "/")
-    assert "What stands in the way" in page.text
+    assert "Why there is no plan" in page.text
     assert "its lower limit is" in page.text
     assert "What helps" in page.text
     assert "no plan" in listed.text

@@ -49,8 +49,8 @@ def running(deployment: Path) -> Iterator[Running]:
         yield servers
 
 
-def _show(watch: ProcessWatch, folder: Path) -> tuple[dict[str, Any], str]:
-    response, page = get(application(folder, watch=watch), "/api/processes", "/processes")
+def _show(monitor: ProcessWatch, folder: Path) -> tuple[dict[str, Any], str]:
+    response, page = get(application(folder, watch=monitor), "/api/processes", "/processes")
     assert (response.status_code, page.status_code) == (200, 200)
     return {entry["node"]: entry for entry in response.json()["processes"]}, page.text
 
@@ -58,9 +58,9 @@ def _show(watch: ProcessWatch, folder: Path) -> tuple[dict[str, Any], str]:
 def test_each_process_is_shown_with_whom_it_waits_for(deployment: Path, running: Running) -> None:
     board = running["site-1"][0]
     board.update(day="six-bus", state="waiting", missing={"coop-party": "coop-party: refused"})
-    watch = ProcessWatch(deployment)
-    watch.poll()
-    view, page = _show(watch, deployment)
+    monitor = ProcessWatch(deployment)
+    monitor.poll()
+    view, page = _show(monitor, deployment)
     assert {node for node, entry in view.items() if entry["answers"]} == set(running)
     site, party = view["site-1"], view["coop-party"]
     assert (site["role"], site["organisation"], site["day"]) == ("site", "dso", "six-bus")
@@ -72,8 +72,8 @@ def test_each_process_is_shown_with_whom_it_waits_for(deployment: Path, running:
     assert "waits for others" in page
     since = site["waits_for"][0]["since"]
     board.update(state="planning", missing={"coop-party": "coop-party is silent"})
-    watch.poll()
-    site = _show(watch, deployment)[0]["site-1"]
+    monitor.poll()
+    site = _show(monitor, deployment)[0]["site-1"]
     assert site["state"] == "planning"
     assert site["waits_for"][0]["since"] == since, "the wait keeps its start time"
 
@@ -82,14 +82,14 @@ def test_a_process_that_ended_is_shown_with_when_it_was_seen(
     deployment: Path, running: Running
 ) -> None:
     running["site-1"][0].update(day="six-bus", state="planning")
-    watch = ProcessWatch(deployment)
-    watch.poll()
-    seen = _show(watch, deployment)[0]["site-1"]["seen"]
+    monitor = ProcessWatch(deployment)
+    monitor.poll()
+    seen = _show(monitor, deployment)[0]["site-1"]["seen"]
     assert seen
     server = running["site-1"][1]
     server.__exit__()
-    watch.poll()
-    view, page = _show(watch, deployment)
+    monitor.poll()
+    view, page = _show(monitor, deployment)
     ended = view["site-1"]
     assert (ended["answers"], ended["seen"], ended["state"]) == (False, seen, "planning")
     assert "1 of" in page
@@ -103,9 +103,9 @@ def test_another_program_on_the_address_is_not_taken_for_the_process(
     deployment: Path, running: Running
 ) -> None:
     running["site-1"][0].status = StatusRegistry("site-9", "site").status
-    watch = ProcessWatch(deployment)
-    watch.poll()
-    view, page = _show(watch, deployment)
+    monitor = ProcessWatch(deployment)
+    monitor.poll()
+    view, page = _show(monitor, deployment)
     assert (view["site-1"]["answers"], view["site-1"]["seen"]) == (False, "")
     assert "site-9 answers on" in view["site-1"]["problem"]
     assert "not seen since" in page
@@ -119,11 +119,11 @@ def test_a_folder_without_a_deployment_is_rejected(tmp_path: Path) -> None:
 
 
 def test_every_state_of_a_process_has_a_description(deployment: Path, running: Running) -> None:
-    watch, pages = ProcessWatch(deployment), []
+    monitor, pages = ProcessWatch(deployment), []
     for state in STATES:
         running["site-1"][0].update(state=state)
-        watch.poll()
-        pages.append(_show(watch, deployment)[1])
+        monitor.poll()
+        pages.append(_show(monitor, deployment)[1])
     assert "computing aggregates" in pages[STATES.index("computing")]
 
 

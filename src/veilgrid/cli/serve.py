@@ -56,7 +56,7 @@ EVENTS = "events.jsonl"
 @click.option(
     "--read-only", is_flag=True, help="Only show results; do not allow planning from the browser."
 )
-@click.option("--seed", type=int, help="Ignored; tokens are always random.")
+@click.option("--seed", type=int, help="Ignored: tokens are always random.")
 @click.option(
     "--json",
     "as_json",
@@ -72,7 +72,7 @@ def serve(
     deployment: Path | None,
     names: tuple[str, ...],
     read_only: bool,
-    seed: int | None,  # noqa: ARG001 - part of the contract
+    seed: int | None,  # noqa: ARG001 - every command accepts --seed
     as_json: bool,
 ) -> int:
     """Serve a dashboard of the results in FOLDER (default: the current folder).
@@ -90,9 +90,11 @@ def serve(
     if not folder.is_dir():
         advice = "create it, or give the folder that you passed to --out"
         raise InputError([Finding(str(folder), "is not a folder", advice)])
-    watch = None if deployment is None else ProcessWatch(deployment)
-    text = secrets.token_urlsafe(32) if token_file is None else _read_or_create_token(token_file)
-    token = Token(Secret(text))
+    monitor = None if deployment is None else ProcessWatch(deployment)
+    token_text = (
+        secrets.token_urlsafe(32) if token_file is None else _read_or_create_token(token_file)
+    )
+    token = Token(Secret(token_text))
     with _listen(host, port) as listener:
         url_host = f"[{host}]" if ":" in host else host
         url = f"http://{url_host}:{listener.getsockname()[1]}/"
@@ -105,19 +107,19 @@ def serve(
             planning=None if read_only else planning,
             events=events or folder / EVENTS,
             hosts=(*LOOPBACK, host.lower(), *(name.lower() for name in names)),
-            reader=token if is_exposed else None,
-            watch=watch,
+            read_token=token if is_exposed else None,
+            watch=monitor,
         )
         needs_token = is_exposed or not read_only
         if as_json:
             details = {"url": url, "folder": str(folder), "read_only": read_only}
-            printed_token = text if needs_token and token_file is None else None
+            printed_token = token_text if needs_token and token_file is None else None
             file = str(token_file) if token_file else None
             click.echo(json.dumps({**details, "token": printed_token, "token_file": file}))
         else:
             click.echo(f"dashboard: {url}")
             if needs_token:
-                click.echo(f"token: {text if token_file is None else f'in {token_file}'}")
+                click.echo(f"token: {token_text if token_file is None else f'in {token_file}'}")
             if is_exposed:
                 click.echo(
                     "other machines can reach this address, without TLS; see docs/deploy.md 7"
@@ -167,7 +169,7 @@ def _listen(host: str, port: int) -> socket.socket:
     Raises
     ------
     SetupError
-        The port is taken, or the address is not of this machine.
+        The port is in use, or the address does not belong to this machine.
     """
     family = socket.AF_INET6 if ":" in host else socket.AF_INET
     listener = socket.socket(family, socket.SOCK_STREAM)
@@ -191,7 +193,7 @@ def _read_or_create_token(file: Path) -> str:
     InputError
         Others can read the file, or the token is too short.
     SetupError
-        It cannot be read or written.
+        The file cannot be read or written.
     """
     try:
         if not file.exists():

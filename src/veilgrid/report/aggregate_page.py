@@ -1,4 +1,8 @@
-"""The HTML report of an aggregate: result, distribution, trimmed readings and weight history."""
+"""The HTML report of an aggregate: result, distribution, trimmed readings and weight history.
+
+A *round* is one computation of the aggregate by the *committee*, the parties of the multi-party
+computation. A *source* is a meter or another provider of one reading.
+"""
 
 import json
 from collections.abc import Mapping, Sequence
@@ -37,12 +41,10 @@ def write_page(
     shares
         The number of each recorded round and each source's share of the weight in it.
     """
-    pictures = [
-        picture for picture in (_distribution(report, plan, values), _weights(shares)) if picture
-    ]
+    charts = [chart for chart in (_distribution(report, plan, values), _weights(shares)) if chart]
     text = _page(
         "risk.html.j2",
-        pictures,
+        charts,
         title=f"{report['function']} of {len(values)} sources",
         report=report,
         facts=_facts(report),
@@ -76,44 +78,49 @@ def _distribution(
 ) -> Picture | None:
     """Plot the weight per bin, the trimmed tails, and the result with its interval."""
     low, high = plan.lower / plan.scale, plan.upper / plan.scale
-    sizes = np.ones(len(low)) if plan.usual is None else plan.usual
+    typical_values = np.ones(len(low)) if plan.usual is None else plan.usual
     rows = [
         index
         for index, value in enumerate(values)
-        if value is not None and low[index] <= value / sizes[index] <= high[index]
+        if value is not None and low[index] <= value / typical_values[index] <= high[index]
     ]
     if not rows:
         return None
-    ratios = np.array([float(values[row] or 0.0) / sizes[row] for row in rows])
+    ratios = np.array([float(values[row] or 0.0) / typical_values[row] for row in rows])
     weights = plan.weights[rows] / plan.weights[rows].sum()
-    cut = _cuts(report, plan)
+    bounds = _cuts(report, plan)
     counts, edges = np.histogram(ratios, bins=min(64, max(10, len(rows) // 2)), weights=weights)
-    before = np.concatenate([[0.0], np.cumsum(counts)])
-    retained = np.clip(before[1:], cut[0], cut[1]) - np.clip(before[:-1], cut[0], cut[1])
-    middles, width = (edges[:-1] + edges[1:]) / 2, float(edges[1] - edges[0])
+    cumulative = np.concatenate([[0.0], np.cumsum(counts)])
+    retained = np.clip(cumulative[1:], bounds[0], bounds[1]) - np.clip(
+        cumulative[:-1], bounds[0], bounds[1]
+    )
+    centres, width = (edges[:-1] + edges[1:]) / 2, float(edges[1] - edges[0])
     unit = "reading / typical value" if plan.usual is not None else "reading"
-    figure = layout(
+    chart_layout = layout(
         barmode="stack", xaxis=axis(unit), yaxis=axis("share of the weight", rangemode="tozero")
     )
     bars = [
-        _bars("counted", middles, width, retained, "@plan"),
-        _bars("trimmed", middles, width, counts - retained, "@line3"),
+        _bars("counted", centres, width, retained, "@plan"),
+        _bars("trimmed", centres, width, counts - retained, "@line3"),
     ]
     value, interval = report["value"], report["confidence_interval"]
     if value is not None and report["function"] != "variance" and report["function"] != "sum":
         factor = 1.0 if plan.sizes is None else float(plan.sizes.sum()) / len(plan.names)
-        lines = [value / factor, *([at / factor for at in interval] if interval else [])]
-        figure["shapes"] = [
+        lines = [
+            value / factor,
+            *([position / factor for position in interval] if interval else []),
+        ]
+        chart_layout["shapes"] = [
             {
                 "type": "line",
-                "x0": at,
-                "x1": at,
+                "x0": position,
+                "x1": position,
                 "y0": 0,
                 "y1": 1,
                 "yref": "paper",
-                "line": {"dash": "solid" if at == lines[0] else "dot", "width": 2},
+                "line": {"dash": "solid" if position == lines[0] else "dot", "width": 2},
             }
-            for at in lines
+            for position in lines
         ]
     return Picture(
         name="distribution",
@@ -122,18 +129,18 @@ def _distribution(
             "Plotted from the local input file; the committee revealed only the result. The lines "
             f"mark the result and its {report['confidence']:.0%} confidence interval."
         ),
-        figure={"data": bars, "layout": figure},
+        figure={"data": bars, "layout": chart_layout},
     )
 
 
 def _cuts(report: Mapping[str, Any], plan: RoundPlan) -> tuple[float, float]:
     """Return the cumulative weights between which readings enter the result."""
-    question = plan.question
+    query = plan.question
     if plan.sizes is not None or report["function"] == "trimmed-mean":
         return plan.trim, 1 - plan.trim
     if report["function"] == "cvar":
-        level = question.cvar_level
-        return (level, 1.0) if question.side == "upper" else (0.0, 1 - level)
+        level = query.cvar_level
+        return (level, 1.0) if query.side == "upper" else (0.0, 1 - level)
     return 0.0, 1.0
 
 
@@ -153,10 +160,10 @@ def _weights(shares: Sequence[tuple[int, Mapping[str, float]]]) -> Picture | Non
     """Plot the share of the weight per round for the sources whose weight changed most."""
     if len(shares) < 2:
         return None
-    names = sorted({name for _, parts in shares for name in parts})
-    table = np.array([[parts.get(name, np.nan) for _, parts in shares] for name in names])
+    names = sorted({name for _, by_source in shares for name in by_source})
+    table = np.array([[by_source.get(name, np.nan) for _, by_source in shares] for name in names])
     spread = np.nan_to_num(np.nanmax(table, axis=1) - np.nanmin(table, axis=1))
-    chosen = np.argsort(-spread, kind="stable")[:_LINES]
+    plotted = np.argsort(-spread, kind="stable")[:_LINES]
     rounds = [number for number, _ in shares]
     data = [
         {
@@ -168,9 +175,9 @@ def _weights(shares: Sequence[tuple[int, Mapping[str, float]]]) -> Picture | Non
             "line": {"color": f"@line{order % 6}"},
             "hovertemplate": "round %{x}: %{y:.3%}<extra>" + safe(names[index]) + "</extra>",
         }
-        for order, index in enumerate(chosen)
+        for order, index in enumerate(plotted)
     ]
-    figure = layout(
+    chart_layout = layout(
         xaxis=axis("round", dtick=max(1, len(rounds) // 12)),
         yaxis=axis("share of the weight", rangemode="tozero"),
     )
@@ -178,5 +185,5 @@ def _weights(shares: Sequence[tuple[int, Mapping[str, float]]]) -> Picture | Non
         name="weights",
         title="Weights over time",
         caption="The sources whose weight changed most. A round affects only later weights.",
-        figure={"data": data, "layout": figure},
+        figure={"data": data, "layout": chart_layout},
     )

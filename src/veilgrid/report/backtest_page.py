@@ -65,24 +65,24 @@ def headline(result: Backtest) -> str:
 
 def facts(result: Backtest) -> list[Fact]:
     """Return the key results, for the report and the terminal."""
-    forecast, network = result.forecast.summary(), result.violations
-    gains = sum(site.saving > 0.0 for site in result.sites)
+    forecast, violations = result.forecast.summary(), result.violations
+    gaining_count = sum(site.saving > 0.0 for site in result.sites)
     items = [
         Fact("Cost", _money(result, result.cost), "metered flows and device costs"),
         Fact("Alone", _money(result, result.cost_alone), "batteries follow their own meter"),
         Fact("Perfect foresight", _money(result, result.cost_perfect), "within network limits"),
-        Fact("Better off than alone", f"{gains} of {len(result.sites)}", "members"),
+        Fact("Better off than alone", f"{gaining_count} of {len(result.sites)}", "members"),
         Fact(
             "Forecast error",
             f"{forecast['mae_kw']:,.1f} kW",
             f"mean absolute; repeating yesterday gives {forecast['mae_persistence_kw']:,.1f} kW",
         ),
     ]
-    if Limits.of(result.period.network).are_absent and not network.intervals:
+    if Limits.of(result.period.network).are_absent and not violations.intervals:
         return items
-    value = f"{100 * network.share:.2f} %"
-    detail = f"{network.intervals:,} intervals; {result.violations_alone.intervals:,} alone"
-    verdict = "bad" if network.share > (result.risk or 0.0) else "good"
+    value = f"{100 * violations.share:.2f} %"
+    detail = f"{violations.intervals:,} intervals; {result.violations_alone.intervals:,} alone"
+    verdict = "bad" if violations.share > (result.risk or 0.0) else "good"
     items.append(Fact("Limit violations", value, detail, verdict))
     if result.cost_without_risk is not None and result.violations_without_risk is not None:
         share = 100 * result.violations_without_risk.share
@@ -97,12 +97,12 @@ def facts(result: Backtest) -> list[Fact]:
 def render_backtest(result: Backtest) -> str:
     """Render the report as one self-contained page."""
     period = result.period
-    pictures = [cumulative_saving(result), _member_savings(result), _forecast(result)]
+    charts = [cumulative_saving(result), _member_savings(result), _forecast(result)]
     return _page(
         "backtest.html.j2",
-        pictures + _network(result),
+        charts + _network(result),
         title=f"{period.name}: backtest",
-        over=f"{period.name} · {result.first_day} to {result.last_day} · scheme {result.scheme}"
+        overline=f"{period.name} · {result.first_day} to {result.last_day} · scheme {result.scheme}"
         + ("" if result.risk is None else f" · risk {result.risk:g}"),
         headline=headline(result),
         facts=facts(result),
@@ -117,10 +117,10 @@ def _money(result: Backtest, amount: float) -> str:
 
 
 def _days(result: Backtest) -> tuple[list[int], list[str]]:
-    """Return the first interval and the local start of each day."""
+    """Return the first interval of each day, and the local times of all day boundaries."""
     horizon, count = result.period.horizon, (result.last_day - result.first_day).days + 1
     starts = [horizon.days_later(0, day) for day in range(count + 1)]
-    return starts[:-1], [horizon.local_time(at).isoformat()[:16] for at in starts]
+    return starts[:-1], [horizon.local_time(interval).isoformat()[:16] for interval in starts]
 
 
 def _line(x: Sequence[str], y: Floats, name: str, colour: str, **more: Any) -> dict[str, Any]:
@@ -141,7 +141,7 @@ def _picture(name: str, title: str, caption: str, data: list[Any], **more: Any) 
 
 
 def cumulative_saving(result: Backtest) -> Picture:
-    """Plot the saving up to each day, beside that of perfect foresight."""
+    """Plot the cumulative saving by day, together with that of perfect foresight."""
     starts, days = _days(result)
 
     def saved(costs: Floats) -> Floats:
@@ -183,14 +183,16 @@ def _member_savings(result: Backtest) -> Picture:
 def _forecast(result: Backtest) -> Picture:
     forecast, horizon = result.forecast, result.period.horizon
     first = _days(result)[0][-FORECAST_DAYS:][0]
-    shown = np.arange(first, horizon.interval_count, max(15 // horizon.interval_minutes, 1))
-    times = [horizon.local_time(int(at)).isoformat()[:16] for at in shown]
+    intervals = np.arange(first, horizon.interval_count, max(15 // horizon.interval_minutes, 1))
+    times = [horizon.local_time(int(interval)).isoformat()[:16] for interval in intervals]
     band: dict[str, Any] = {"fill": "tonexty", "fillcolor": "@plan/0.2", "line": {"width": 0}}
     data = [
-        _line(times, forecast.low_kw[shown], "10 %", "@plan", line={"width": 0}, showlegend=False),
-        _line(times, forecast.high_kw[shown], "10 to 90 % quantile", "@plan", **band),
-        _line(times, forecast.mean_kw[shown], "forecast", "@plan"),
-        _line(times, forecast.actual_kw[shown], "measured", "@ink", line={"width": 1.2}),
+        _line(
+            times, forecast.low_kw[intervals], "10 %", "@plan", line={"width": 0}, showlegend=False
+        ),
+        _line(times, forecast.high_kw[intervals], "10 to 90 % quantile", "@plan", **band),
+        _line(times, forecast.mean_kw[intervals], "forecast", "@plan"),
+        _line(times, forecast.actual_kw[intervals], "measured", "@ink", line={"width": 1.2}),
     ]
     caption = (
         "The community's load minus its available generation on the last days. Over the whole "
@@ -208,27 +210,33 @@ def _network(result: Backtest) -> list[Picture]:
     ]
     if result.violations_without_risk is not None:
         runs.append(("without --risk", "@line1", result.violations_without_risk))
-    network, pictures = result.period.network, []
-    marked: dict[str, Any] = {"mode": "lines+markers"}
+    network, charts = result.period.network, []
+    with_markers: dict[str, Any] = {"mode": "lines+markers"}
     if len(Limits.of(network).rated):
         data = [
             _line(
-                days[:-1], 100 * np.fmax.reduceat(run.loading_max, starts), name, colour, **marked
+                days[:-1],
+                100 * np.fmax.reduceat(run.loading_max, starts),
+                name,
+                colour,
+                **with_markers,
             )
             for name, colour, run in runs
         ]
         caption = "The most loaded line or transformer, by AC power flow of the real flows."
-        more = {"yaxis": axis("loading (%)"), "shapes": [level(100.0)]}
-        pictures.append(_picture("loading", "Highest loading of each day", caption, data, **more))
-    is_fed = network.tree.parent >= 0
+        layout_options = {"yaxis": axis("loading (%)"), "shapes": [level(100.0)]}
+        charts.append(
+            _picture("loading", "Highest loading of each day", caption, data, **layout_options)
+        )
+    is_downstream = network.tree.parent >= 0
     limits = [
-        level(float(np.median(series[is_fed])))
+        level(float(np.median(series[is_downstream])))
         for series in network.voltage_limits_pu
         if series is not None
     ]
     if limits:
         data = [
-            _line(days[:-1], values, name, colour, showlegend=bool(side), **marked)
+            _line(days[:-1], values, name, colour, showlegend=bool(side), **with_markers)
             for name, colour, run in runs
             for side, values in enumerate(
                 (
@@ -238,6 +246,8 @@ def _network(result: Backtest) -> list[Picture]:
             )
         ]
         caption = "The dashed lines are the limits of a typical bus."
-        more = {"yaxis": axis("voltage (pu)"), "shapes": limits}
-        pictures.append(_picture("voltage", "Voltage range of each day", caption, data, **more))
-    return pictures
+        layout_options = {"yaxis": axis("voltage (pu)"), "shapes": limits}
+        charts.append(
+            _picture("voltage", "Voltage range of each day", caption, data, **layout_options)
+        )
+    return charts

@@ -1,4 +1,8 @@
-"""Descriptions of the checks of a run: certificate, power flow, settlement and infeasibility."""
+"""Descriptions of the checks of a run: optimality, power flow, settlement and infeasibility.
+
+A summary is the JSON object of ``veilgrid run --json``. Its key ``gap_of_choices`` is the part of
+the optimality gap that is due to integer decisions, and ``lacking`` lists unserved demand.
+"""
 
 import math
 from collections.abc import Mapping, Sequence
@@ -13,13 +17,13 @@ from veilgrid.report.text import HALF_A_CENT, Fact, money, number, part
 from veilgrid.report.time_format import clock
 
 SETTLEMENT_LINES = {
-    "substation": "Exchange with the grid above",
+    "substation": "Exchange with the upstream grid",
     "rent": "Congestion rent: what binding limits collect",
     "congestion_rent": "Congestion rent: what binding limits collect",
     "rent_expected": "Congestion rent, recomputed from the binding limits",
     "rounding": "Left over by rounding",
 }
-"""Lines of a settlement besides the sites."""
+"""The labels of the settlement's entries other than the sites."""
 
 
 REMEDIES = {
@@ -30,7 +34,7 @@ REMEDIES = {
 """Advice for each kind of limit that cannot be met."""
 
 
-BEST_EFFORT = "veilgrid run --best-effort plans as much as is possible and says what is missing"
+BEST_EFFORT = "veilgrid run --best-effort minimises the unserved demand and lists the shortfalls"
 
 
 PLACES_MAX = 6
@@ -38,10 +42,11 @@ PLACES_MAX = 6
 
 
 CHOICE_GAP_MIN = 1e-6
+"""A smaller relative gap due to integer decisions is not mentioned."""
 
 
 GAP_NOISE = 1e-5
-"""A cost below the bound by less than this share is rounding."""
+"""A cost below the lower bound by less than this fraction is a rounding error."""
 
 
 def certificate(summary: Mapping[str, Any]) -> Fact | None:
@@ -52,16 +57,16 @@ def certificate(summary: Mapping[str, Any]) -> Fact | None:
     primal, gap = number(entry.get("primal")), number(entry.get("gap"))
     phrases = []
     if gap is not None:
-        share = f"{max(100.0 * abs(gap), 1e-4):.2g}\u00a0%"
-        side = f"within {share} of" if gap > -GAP_NOISE else f"{share} below"
+        percent = f"{max(100.0 * abs(gap), 1e-4):.2g}\u00a0%"
+        side = f"within {percent} of" if gap > -GAP_NOISE else f"{percent} below"
         phrases.append(f"the cost is {side} a bound that no feasible plan can undercut")
-    choices = number(entry.get("gap_of_choices")) or 0.0
-    if choices > CHOICE_GAP_MIN:
+    integer_gap = number(entry.get("gap_of_choices")) or 0.0
+    if integer_gap > CHOICE_GAP_MIN:
         phrases.append(
-            f"{100.0 * choices:.2g}\u00a0% of it by devices that are on or off, charge or discharge"
+            f"{100.0 * integer_gap:.2g}\u00a0% is due to on/off and charge/discharge decisions"
         )
     if primal is not None:
-        phrases.append(f"limits and devices are kept within {max(primal, 1e-9):.0e} pu")
+        phrases.append(f"network and device constraints hold within {max(primal, 1e-9):.0e} pu")
     is_accepted = entry.get("accepted") is True
     return Fact(
         label="Certificate",
@@ -76,15 +81,15 @@ def ac_check(summary: Mapping[str, Any], low: float | None, high: float | None) 
     entry = part(summary, "ac_check")
     if not entry:
         return None
-    least, most = number(entry.get("vm_min_pu")), number(entry.get("vm_max_pu"))
-    heaviest = number(entry.get("loading_max"))
+    vm_min, vm_max = number(entry.get("vm_min_pu")), number(entry.get("vm_max_pu"))
+    loading_max = number(entry.get("loading_max"))
     phrases = []
-    if least is not None and most is not None:
+    if vm_min is not None and vm_max is not None:
         limits = [f"{side:g}" if side is not None else "none" for side in (low, high)]
         bounds = f" (limits {limits[0]} to {limits[1]})" if (low, high) != (None, None) else ""
-        phrases.append(f"voltages {least:.4f} to {most:.4f} pu{bounds}")
-    if heaviest is not None and heaviest > 0.0:
-        phrases.append(f"highest branch loading {100.0 * heaviest:.1f}\u00a0%")
+        phrases.append(f"voltages {vm_min:.4f} to {vm_max:.4f} pu{bounds}")
+    if loading_max is not None and loading_max > 0.0:
+        phrases.append(f"highest branch loading {100.0 * loading_max:.1f}\u00a0%")
     if entry.get("power_flow"):
         phrases.append(f"{entry['power_flow']} power flow")
     passed = entry.get("passed") is True
@@ -101,7 +106,7 @@ def ac_check(summary: Mapping[str, Any], low: float | None, high: float | None) 
 def settlement_checks(
     summary: Mapping[str, Any], settlement: pd.DataFrame, currency: str
 ) -> list[Fact]:
-    """List the checks without which no settlement is shown."""
+    """Describe the checks of a settlement: budget balance, individual rationality and rent."""
     entry = part(summary, "settlement")
     total = number(entry.get("sum"))
     checks = []
@@ -116,14 +121,14 @@ def settlement_checks(
             )
         )
     if "individually_rational" in entry:
-        holds = entry["individually_rational"] is True
-        worse = int(pays_more(settlement).sum())
+        is_rational = entry["individually_rational"] is True
+        worse_off_count = int(pays_more(settlement).sum())
         checks.append(
             Fact(
                 label="No site is worse off than alone",
-                value="yes" if holds else f"no, {worse} pay more",
-                detail="" if holds else "alone, nobody keeps the limits of the network",
-                verdict="good" if holds else "bad",
+                value="yes" if is_rational else f"no, {worse_off_count} pay more",
+                detail="" if is_rational else "the stand-alone plans ignore the network's limits",
+                verdict="good" if is_rational else "bad",
             )
         )
     if is_joint(summary.get("scheme")):
@@ -138,8 +143,8 @@ def settlement_checks(
 
 def _made_whole(settlement: Mapping[str, Any], currency: str) -> Fact:
     """Describe the make-whole payments and the incentive for false bids under this rule."""
-    moved = [-float(site.get("made_whole") or 0.0) for site in settlement.get("sites") or []]
-    received = [amount for amount in moved if amount >= HALF_A_CENT]
+    transfers = [-float(site.get("made_whole") or 0.0) for site in settlement.get("sites") or []]
+    received = [amount for amount in transfers if amount >= HALF_A_CENT]
     label = "Paid to sites that would lose"
     if not received:
         detail = "prices are marginal: a false bid can pay only for a site that moves its price"
@@ -148,14 +153,14 @@ def _made_whole(settlement: Mapping[str, Any], currency: str) -> Fact:
     detail = (
         "from the congestion rent, then from the others' gains. They get this without a false "
         "bid, which therefore adds less; but it can still pay for a site that moves its price, "
-        "or that seems better off alone than it is"
+        "or that understates its stand-alone cost"
     )
     return Fact(label, f"{money(math.fsum(received), currency)} to {count}", detail)
 
 
 def obstacles(summary: Mapping[str, Any], horizon: Horizon) -> list[str]:
     """Explain why there is no plan and what helps, or list the plan's shortfalls and violations."""
-    lines = [str(lack["text"]) for lack in summary.get("lacking") or []]
+    lines = [str(shortfall["text"]) for shortfall in summary.get("lacking") or []]
     lines += [str(finding) for finding in part(summary, "ac_check").get("findings") or []]
     return [*explain_infeasibility(summary.get("infeasible") or [], horizon), *lines]
 
@@ -165,11 +170,11 @@ def explain_infeasibility(entries: Sequence[Mapping[str, Any]], horizon: Horizon
 
     ``entries`` are those of ``infeasible`` in ``run --json``, worst first.
     """
-    places: dict[tuple[str, str], list[Mapping[str, Any]]] = {}
+    by_location: dict[tuple[str, str], list[Mapping[str, Any]]] = {}
     for entry in entries:
-        places.setdefault((str(entry["limit"]), str(entry["bus"])), []).append(entry)
+        by_location.setdefault((str(entry["limit"]), str(entry["bus"])), []).append(entry)
     lines = []
-    for (limit, bus), violations in list(places.items())[:PLACES_MAX]:
+    for (limit, bus), violations in list(by_location.items())[:PLACES_MAX]:
         worst, when = violations[0], clock(horizon, int(violations[0]["interval"]))
         if worst.get("limit_pu") is None:
             text = f"the branch to bus {bus} is loaded {worst['short_by']:.4f} MVA above its rating"
@@ -177,10 +182,10 @@ def explain_infeasibility(entries: Sequence[Mapping[str, Any]], horizon: Horizon
             side = "lower" if limit == "voltage_min" else "upper"
             text = f"bus {bus} reaches {worst['reached_pu']:.4f} pu at best, its {side} limit is "
             text += f"{worst['limit_pu']:.4f} pu"
-        more = f"; too much in {len(violations)} intervals" if len(violations) > 1 else ""
-        lines.append(f"{when} (interval {worst['interval']}): {text}{more}")
-    if len(places) > PLACES_MAX:
-        lines.append(f"and {len(places) - PLACES_MAX} more places")
-    kinds = dict.fromkeys(limit for limit, _ in places)
+        repeats = f"; violated in {len(violations)} intervals" if len(violations) > 1 else ""
+        lines.append(f"{when} (interval {worst['interval']}): {text}{repeats}")
+    if len(by_location) > PLACES_MAX:
+        lines.append(f"and {len(by_location) - PLACES_MAX} more buses and branches")
+    kinds = dict.fromkeys(limit for limit, _ in by_location)
     lines += [f"What helps: {REMEDIES[kind]}" for kind in kinds if kind in REMEDIES]
     return [*lines, BEST_EFFORT] if lines else []

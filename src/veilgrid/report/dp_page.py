@@ -1,6 +1,8 @@
 """The HTML report of a differentially private aggregate: its accuracy and the budget spent.
 
-The page may be published: it shows no reading and no noise-free value.
+The page may be published: it shows no reading and no noise-free value. In the JSON object, ``feed``
+is a running total under continual observation, with its releases in ``each``, and ``course`` is the
+budget's history as pairs of a release count and the cumulative epsilon.
 """
 
 from collections.abc import Mapping
@@ -74,21 +76,21 @@ def _running(feed: Mapping[str, Any]) -> Picture:
         "line": {"color": "@plan", "width": 2},
         "hovertemplate": "up to interval %{x}: %{y:,.5g}<extra></extra>",
     }
-    figure = layout(xaxis=axis("interval"), yaxis=axis("running total"))
+    chart_layout = layout(xaxis=axis("interval"), yaxis=axis("running total"))
     return Picture(
         name="running",
         title=f"Running total, {len(releases)} of {feed['intervals']} intervals",
         caption="The published totals with two standard deviations of the noise. A repeated "
         "query returns the same numbers.",
-        figure={"data": [line], "layout": figure},
+        figure={"data": [line], "layout": chart_layout},
     )
 
 
 def _spent(budget: Mapping[str, Any]) -> Picture:
     """Plot the day's cumulative privacy loss after each release against the daily allowance."""
-    course = [(0, 0.0), *budget["course"]]
-    releases, losses = zip(*course, strict=True)
-    steps = {
+    history = [(0, 0.0), *budget["course"]]
+    releases, losses = zip(*history, strict=True)
+    spent = {
         "type": "scatter",
         "mode": "lines+markers",
         "name": "spent",
@@ -106,7 +108,7 @@ def _spent(budget: Mapping[str, Any]) -> Picture:
         "line": {"color": "@uncontrolled", "dash": "dot", "width": 2},
         "hovertemplate": "allowed: %{y:.4g}<extra></extra>",
     }
-    figure = layout(
+    chart_layout = layout(
         xaxis=axis("releases of the day", dtick=max(1, releases[-1] // 12)),
         yaxis=axis("epsilon", rangemode="tozero"),
     )
@@ -117,5 +119,5 @@ def _spent(budget: Mapping[str, Any]) -> Picture:
         caption="Cumulative privacy loss of the day's releases at delta "
         f"{budget['allowed_delta']:.3g}, which is less than the sum of their epsilons. An "
         "interrupted release is charged too, because its result may have been seen.",
-        figure={"data": [steps, allowed], "layout": figure},
+        figure={"data": [spent, allowed], "layout": chart_layout},
     )

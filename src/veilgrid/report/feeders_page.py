@@ -25,14 +25,14 @@ def summary_of_feeders(days: pd.DataFrame, failed: Mapping[str, str]) -> dict[st
     """
     planned = days[days["cost"].notna()]
     currencies = planned["currency"].unique().tolist()
-    is_summed = len(currencies) == 1
+    has_one_currency = len(currencies) == 1
     return {
         "feeders": int(days["feeder"].nunique()) + len(failed),
         "days": len(days),
         "days_planned": len(planned),
-        "currency": currencies[0] if is_summed else None,
+        "currency": currencies[0] if has_one_currency else None,
         **{
-            key: float(planned[key].sum()) if is_summed else None
+            key: float(planned[key].sum()) if has_one_currency else None
             for key in ("cost", "cost_alone", "saving")
         },
         "saves_most": _savings(planned),
@@ -40,7 +40,7 @@ def summary_of_feeders(days: pd.DataFrame, failed: Mapping[str, str]) -> dict[st
         "without_plan": _records(
             days[days["cost"].isna()][["feeder", "day", "status", "why"]].fillna("")
         ),
-        "failed": [{"feeder": name, "why": why} for name, why in failed.items()],
+        "failed": [{"feeder": name, "why": reason} for name, reason in failed.items()],
     }
 
 
@@ -61,7 +61,7 @@ def _savings(planned: pd.DataFrame) -> list[dict[str, Any]]:
 
 
 def _limits(planned: pd.DataFrame) -> list[dict[str, Any]]:
-    """Return which limits bind, the one that binds on most days first."""
+    """Return the binding limits, ordered by the number of days on which they bind."""
     by_limit = planned[["feeder", "day", "limits"]].explode("limits").dropna()
     totals = by_limit.groupby(["feeder", "limits"], as_index=False).agg(days=("day", "size"))
     ordered = totals.sort_values("days", ascending=False, kind="stable")
@@ -79,7 +79,7 @@ def render_feeders(name: str, summary: Mapping[str, Any]) -> str:
         ("feeders", f"{summary['feeders']:,}, of which {len(summary['failed'])} failed"),
         ("days", f"{summary['days']:,}, of which {summary['days_planned']:,} have a plan"),
         ("cost together", money(summary["cost"], currency)),
-        ("everybody alone", money(summary["cost_alone"], currency)),
+        ("stand-alone cost", money(summary["cost_alone"], currency)),
     ]
     savings = [
         (
@@ -91,7 +91,9 @@ def render_feeders(name: str, summary: Mapping[str, Any]) -> str:
         for row in summary["saves_most"]
     ]
     limits = [(row["feeder"], row["limit"], str(row["days"])) for row in summary["limits"]]
-    lacking = [(row["feeder"], row["day"], row["status"], row["why"]) for row in _lacking(summary)]
+    unplanned = [
+        (row["feeder"], row["day"], row["status"], row["why"]) for row in _lacking(summary)
+    ]
     return _page(
         "round.html.j2",
         [],
@@ -101,7 +103,7 @@ def render_feeders(name: str, summary: Mapping[str, Any]) -> str:
         tables=[
             _table("Which feeders save most", ["feeder", "saves", "costs", "days"], savings),
             _table("Which limits bind", ["feeder", "limit", "days"], limits),
-            _table("Which days have no plan", ["feeder", "day", "ended", "why"], lacking),
+            _table("Which days have no plan", ["feeder", "day", "status", "reason"], unplanned),
         ],
     )
 
@@ -114,5 +116,5 @@ def _lacking(summary: Mapping[str, Any]) -> list[dict[str, str]]:
 def _table(
     title: str, columns: list[str], rows: Sequence[tuple[str, ...]]
 ) -> tuple[str, list[str], Sequence[tuple[str, ...]]]:
-    more = f", the first {SHOWN} of {len(rows):,}" if len(rows) > SHOWN else ""
-    return title + more, columns, rows[:SHOWN]
+    suffix = f", the first {SHOWN} of {len(rows):,}" if len(rows) > SHOWN else ""
+    return title + suffix, columns, rows[:SHOWN]

@@ -12,15 +12,17 @@ RESERVED = re.compile(r"(con|prn|aux|nul|com\d|lpt\d)(\..*)?", re.IGNORECASE)
 def file_names(names: Iterable[str], blank: str) -> list[str]:
     """Return a unique file name for each name, also on case-insensitive file systems.
 
-    ``blank`` replaces a name that has no usable characters.
+    ``fallback`` replaces a name that has no usable characters.
     """
     used: set[str] = set()
     safe_names = []
     for name in names:
-        plain = re.sub(r"[^\w .+-]", "-", name)[:LENGTH_MAX].strip(". ") or blank
-        plain = f"{plain}-" if RESERVED.fullmatch(plain) else plain
-        counts = (f"-{count}" if count > 1 else "" for count in itertools.count(1))
-        chosen = next(plain + count for count in counts if (plain + count).lower() not in used)
-        used.add(chosen.lower())
-        safe_names.append(chosen)
+        stem = re.sub(r"[^\w .+-]", "-", name)[:LENGTH_MAX].strip(". ") or blank
+        stem = f"{stem}-" if RESERVED.fullmatch(stem) else stem
+        suffixes = (f"-{suffix}" if suffix > 1 else "" for suffix in itertools.count(1))
+        unique_name = next(
+            stem + suffix for suffix in suffixes if (stem + suffix).lower() not in used
+        )
+        used.add(unique_name.lower())
+        safe_names.append(unique_name)
     return safe_names

@@ -12,7 +12,7 @@ from veilgrid.plan.schemes import SCHEMES, is_joint
 from veilgrid.plan.tables import Tables
 from veilgrid.report import check_text
 from veilgrid.report import text as run_text
-from veilgrid.report.plots import charts
+from veilgrid.report.plots.charts import batteries, convergence, dispatch, loading, prices, savings
 from veilgrid.report.plots.feeder_layout import common_limits, feeder, voltage_band
 from veilgrid.report.plots.style import Picture, View, axis, fixed, layout, names_axis, plain, safe
 from veilgrid.scenario.scenario import Scenario
@@ -21,18 +21,18 @@ if TYPE_CHECKING:
     from jinja2 import Environment
 
 PICTURES = (
-    charts.dispatch,
-    charts.savings,
-    charts.batteries,
-    charts.prices,
+    dispatch,
+    savings,
+    batteries,
+    prices,
     feeder,
     voltage_band,
-    charts.loading,
-    charts.convergence,
+    loading,
+    convergence,
 )
-"""The order of the charts: the plan and its value, the network, then convergence."""
+"""The functions that plot a run: the plan and its value, the network, then convergence."""
 BARS = (
-    ("saving", "saving against everybody alone (%)", 1.0),
+    ("saving", "saving against the stand-alone baseline (%)", 1.0),
     ("iterations", "iterations", 1.0),
     ("seconds", "time (s)", 1.0),
     ("bytes", "sent between processes (MB)", 1e-6),
@@ -50,13 +50,18 @@ def render(summary: Mapping[str, Any], scenario: Scenario, tables: Tables) -> st
     scenario, tables
         The planned scenario and its result tables.
     """
-    pictures = run_pictures(View.of(scenario.day(), tables, str(summary.get("scheme"))))
+    charts = run_pictures(View.of(scenario.day(), tables, str(summary.get("scheme"))))
     texts = run_texts(summary, scenario, tables)
-    return _page("report.html.j2", pictures, title=texts["title"], view=texts)
+    return _page("report.html.j2", charts, title=texts["title"], view=texts)
 
 
 def run_texts(summary: Mapping[str, Any], scenario: Scenario, tables: Tables) -> dict[str, Any]:
-    """Return the texts and tables of a run that the report and the dashboard show."""
+    """Return the texts and tables of a run that the report and the dashboard show.
+
+    The keys are also JSON keys of the dashboard. ``over`` is the line above the headline,
+    ``scheme_words`` describes the scheme, ``obstacles`` explains infeasibility and shortfalls,
+    ``remarks`` lists warnings, and ``exposed`` says which role saw which data.
+    """
     scheme, currency, horizon = str(summary.get("scheme")), scenario.currency, scenario.horizon
     period = run_text.period(horizon)
     checks = (
@@ -94,8 +99,8 @@ def run_texts(summary: Mapping[str, Any], scenario: Scenario, tables: Tables) ->
 
 def run_pictures(view: View) -> list[Picture]:
     """Return all charts of a run for which there is data."""
-    chosen = [draw for draw in PICTURES if is_joint(view.scheme) or draw is not charts.savings]
-    return [picture for draw in chosen if (picture := draw(view)) is not None]
+    plotters = [plot for plot in PICTURES if is_joint(view.scheme) or plot is not savings]
+    return [chart for plot in plotters if (chart := plot(view)) is not None]
 
 
 def render_compare(comparison: Mapping[str, Any]) -> str:
@@ -112,7 +117,7 @@ def render_compare(comparison: Mapping[str, Any]) -> str:
         currency=currency,
         size=run_text.size,
         left_out=[str(name) for name in comparison.get("left_out") or []],
-        remarks=run_text.remarks(comparison),
+        warnings=run_text.remarks(comparison),
     )
 
 
@@ -140,7 +145,7 @@ def compare_rows(comparison: Mapping[str, Any]) -> list[dict[str, Any]]:
 
 def compare_pictures(rows: list[dict[str, Any]]) -> list[Picture]:
     """Plot each metric of :data:`BARS` for the rows of :func:`compare_rows`."""
-    return [picture for bars in BARS if (picture := _bars(rows, *bars)) is not None]
+    return [chart for metric in BARS if (chart := _bars(rows, *metric)) is not None]
 
 
 def _scheme_text(run: Mapping[str, Any], attribute: str) -> str:
@@ -164,21 +169,21 @@ def _bars(rows: list[dict[str, Any]], key: str, title: str, factor: float) -> Pi
     values = np.array([np.nan if row[key] is None else row[key] * factor for row in rows])
     if not np.isfinite(values).any():
         return None
-    places = list(range(len(rows)))
-    figure = layout(
+    positions = list(range(len(rows)))
+    chart_layout = layout(
         hovermode="closest",
         showlegend=False,
         xaxis=axis(title, rangemode="tozero", nticks=6),
         yaxis=names_axis("", [row["scheme"] for row in rows]),
     )
-    figure["yaxis"]["range"] = figure["yaxis"]["range"][::-1]
+    chart_layout["yaxis"]["range"] = chart_layout["yaxis"]["range"][::-1]
     data = {
         "type": "bar",
         "orientation": "h",
         "x": plain(values),
-        "y": places,
+        "y": positions,
         "customdata": [safe(row["scheme"]) for row in rows],
-        "marker": {"color": [f"@line{place % 6}" for place in places]},
+        "marker": {"color": [f"@line{position % 6}" for position in positions]},
         "text": [f"{value:,.3g}" if np.isfinite(value) else "unknown" for value in values],
         "textposition": "auto",
         "cliponaxis": False,
@@ -188,26 +193,27 @@ def _bars(rows: list[dict[str, Any]], key: str, title: str, factor: float) -> Pi
         name=key,
         title=_best(rows) if key == "saving" else title[0].upper() + title[1:],
         caption="",
-        figure={"data": [data], "layout": figure},
+        figure={"data": [data], "layout": chart_layout},
         height=90 + 40 * len(rows),
     )
 
 
 def _best(rows: list[dict[str, Any]]) -> str:
-    saving = [row for row in rows if row["saving"] is not None]
-    if not saving:
+    with_saving = [row for row in rows if row["saving"] is not None]
+    if not with_saving:
         return "Schemes side by side"
-    best = max(saving, key=lambda row: row["saving"])
-    return f"{best['scheme']} saves most: {best['saving']:.2f} % against everybody alone"
+    best = max(with_saving, key=lambda row: row["saving"])
+    return f"{best['scheme']} saves most: {best['saving']:.2f} % against the stand-alone baseline"
 
 
 def _page(template: str, pictures: list[Picture], **context: Any) -> str:
-    specs = {picture.name: picture.figure for picture in pictures}
+    """Render a template with its charts, and inline the style sheet and all scripts."""
+    specs = {chart.name: chart.figure for chart in pictures}
     return (
         _environment()
         .get_template(template)
         .render(
-            pictures=pictures,
+            charts=pictures,
             figures=embedded(specs),
             plotly=_plotly() if pictures else "",
             style=asset("page.css"),
@@ -218,10 +224,10 @@ def _page(template: str, pictures: list[Picture], **context: Any) -> str:
 
 
 def embedded(value: object) -> str:
-    """Write JSON that is safe inside a script element."""
+    """Encode a value as JSON that is safe inside a script element."""
     text = json.dumps(value, separators=(",", ":"), ensure_ascii=False, allow_nan=False)
-    for sign in "<>&\u2028\u2029":
-        text = text.replace(sign, f"\\u{ord(sign):04x}")
+    for character in "<>&\u2028\u2029":
+        text = text.replace(character, f"\\u{ord(character):04x}")
     return text
 
 

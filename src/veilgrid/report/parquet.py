@@ -38,7 +38,11 @@ SCHEMA: Final = pa.schema(
         ("limits", pa.list_(pa.string())),
     ]
 )
-"""Columns of ``days``, the same for a feeder without any plan."""
+"""The columns of ``days``, which are the same for a feeder without any plan.
+
+``why`` is the reason for the status. ``is_certified`` and ``is_sound`` say whether the plan passed
+the optimality check and the AC power flow check.
+"""
 
 _DIGEST: Final = b"veilgrid task"
 
@@ -60,9 +64,9 @@ class DataSet:
     Raises
     ------
     InputError
-        The folder holds something else.
+        The folder holds files that do not belong to such a data set.
     SetupError
-        It cannot be written.
+        The folder cannot be written.
     """
 
     def __init__(
@@ -70,14 +74,16 @@ class DataSet:
     ) -> None:
         self.folder, self._tables = folder, tuple(tables)
         # Readers of data sets skip names that begin with an underscore.
-        plain = [f"feeder{name}" if name.startswith("_") else name for name in feeders]
-        self._files = dict(zip(feeders, file_names(plain, "feeder"), strict=True))
-        own_names = {SUMMARY, PAGE, *(f"{name}.parquet" for name in (DAYS, *tables))}
+        stems = [f"feeder{name}" if name.startswith("_") else name for name in feeders]
+        self._files = dict(zip(feeders, file_names(stems, "feeder"), strict=True))
+        expected_names = {SUMMARY, PAGE, *(f"{name}.parquet" for name in (DAYS, *tables))}
         try:
             contents = sorted(entry.name for entry in folder.iterdir()) if folder.is_dir() else []
-            foreign = [name for name in contents if name not in own_names]
+            foreign = [name for name in contents if name not in expected_names]
             if foreign or (folder.exists() and not folder.is_dir()):
-                problem = f"holds {foreign[0]}, which is not ours" if foreign else "is a file"
+                problem = (
+                    f"holds {foreign[0]}, which veilgrid did not write" if foreign else "is a file"
+                )
                 raise InputError([Finding(str(folder), problem, "name another folder with --out")])
             for name in [] if is_resumed else contents:
                 entry = folder / name
@@ -91,10 +97,10 @@ class DataSet:
         """Return whether the same task of this feeder was finished before."""
         path = self._path(DAYS, feeder)
         try:
-            known = (pq.read_schema(path).metadata or {}) if path.is_file() else {}
+            metadata = (pq.read_schema(path).metadata or {}) if path.is_file() else {}
         except (OSError, pa.ArrowException):
             return False
-        return bool(known.get(_DIGEST) == digest.encode())
+        return bool(metadata.get(_DIGEST) == digest.encode())
 
     def put(
         self,
@@ -126,8 +132,8 @@ class DataSet:
         """Return all days of all feeders that have been written."""
         files = sorted((self.folder / f"{DAYS}.parquet").glob("*.parquet"))
         parts = [pq.read_table(file, schema=SCHEMA) for file in files]
-        whole = pa.concat_tables(parts) if parts else SCHEMA.empty_table()
-        frame: pd.DataFrame = whole.to_pandas()
+        combined = pa.concat_tables(parts) if parts else SCHEMA.empty_table()
+        frame: pd.DataFrame = combined.to_pandas()
         return frame
 
     def _path(self, table: str, feeder: str) -> Path:
@@ -141,4 +147,4 @@ def _write(table: pa.Table, path: Path) -> None:
 
 def _not_writable(folder: Path, error: OSError) -> SetupError:
     reason = error.strerror or type(error).__name__
-    return SetupError(f"{folder} cannot be written: {reason}; name another place with --out")
+    return SetupError(f"{folder} cannot be written: {reason}; name another folder with --out")

@@ -91,7 +91,7 @@ def write_run(path: Path, record: RunRecord) -> Path:
     InputError
         ``path`` holds something other than a veilgrid run.
     SetupError
-        It cannot be written.
+        The path cannot be written.
     """
     path = Path(path).resolve()
     check_target(path)
@@ -130,7 +130,7 @@ def write_page(target: Path, text: str) -> None:
     Raises
     ------
     SetupError
-        It cannot be written.
+        The path cannot be written.
     """
     try:
         target.parent.mkdir(parents=True, exist_ok=True)
@@ -145,7 +145,7 @@ def read_run(path: Path) -> RunRecord:
     Raises
     ------
     InputError
-        Every file that is missing, changed or unreadable.
+        Files are missing, changed or unreadable; all of them are listed.
     """
     path = Path(path)
     try:
@@ -198,7 +198,7 @@ def check_target(path: Path) -> None:
     Raises
     ------
     InputError
-        It holds something else, or a file stands in its place.
+        The path is a file, or a folder with files that veilgrid did not write.
     SetupError
         Nothing can be written there.
     """
@@ -209,22 +209,22 @@ def check_target(path: Path) -> None:
 
 
 def _check_target(path: Path) -> None:
-    for above in path.parents:
-        if above.exists():
-            code = errno.EACCES if above.is_dir() else errno.ENOTDIR
-            if code == errno.ENOTDIR or not os.access(above, os.W_OK | os.X_OK):
+    for ancestor in path.parents:
+        if ancestor.exists():
+            code = errno.EACCES if ancestor.is_dir() else errno.ENOTDIR
+            if code == errno.ENOTDIR or not os.access(ancestor, os.W_OK | os.X_OK):
                 raise OSError(code, os.strerror(code))
             break
     if not path.exists():
         return
     if not path.is_dir():
-        raise InputError([Finding(str(path), "is a file, a folder is needed", CHOOSE_ANOTHER)])
+        raise InputError([Finding(str(path), "is a file, but a folder is needed", CHOOSE_ANOTHER)])
     entries = sorted(entry.name for entry in path.iterdir())
     if not entries:
         return
     if MARKER not in entries:
-        shown = ", ".join(entries[:4]) + (" ..." if len(entries) > 4 else "")
-        problem = f"holds something else than a run of ours: {shown}"
+        listed = ", ".join(entries[:4]) + (" ..." if len(entries) > 4 else "")
+        problem = f"holds files that do not belong to a veilgrid run: {listed}"
         raise InputError([Finding(str(path), problem, "name a new or an empty folder")])
     foreign = [name for name in entries if name not in (*OWN_FILES, SCENARIO, SITES)]
     if SITES in entries:
@@ -232,12 +232,14 @@ def _check_target(path: Path) -> None:
         foreign += sorted(f"{SITES}/{entry.name}" for entry in others)
     if foreign:
         advice = "replacing the run would delete it; move it away or name another folder"
-        raise InputError([Finding(str(path / name), "is not ours", advice) for name in foreign])
+        raise InputError(
+            [Finding(str(path / name), "was not written by veilgrid", advice) for name in foreign]
+        )
 
 
 def _not_writable(path: Path, error: OSError) -> SetupError:
     reason = error.strerror or type(error).__name__
-    return SetupError(f"{path} cannot be written: {reason}; name another place with --out")
+    return SetupError(f"{path} cannot be written: {reason}; name another folder with --out")
 
 
 def _write_files(folder: Path, record: RunRecord) -> None:
@@ -308,7 +310,7 @@ def _manifest(path: Path) -> dict[str, Any]:
 
 
 def _damage(path: Path, digests: dict[str, str]) -> Iterator[Finding]:
-    """Yield every file that is missing or not as it was written."""
+    """Yield an error for every file that is missing or differs from its digest."""
     needed = {SUMMARY, *(f"{name}.parquet" for name in COLUMNS)}
     for name in sorted(needed | set(digests)):
         file = path / name

@@ -1,4 +1,8 @@
-"""The HTML reports of the ``capacity`` and ``market`` commands."""
+"""The HTML reports of the ``capacity`` and ``market`` commands.
+
+The *committee* is the set of parties of the multi-party computation, and a *round* is one market
+clearing. A *flag* marks a participant that is suspected of manipulation.
+"""
 
 import json
 from collections.abc import Mapping, Sequence
@@ -43,7 +47,7 @@ def write_page(out: Path, name: str, report: Mapping[str, Any], page: str) -> Pa
     return path
 
 
-# -- a fleet ---------------------------------------------------------------------------
+# -- firm capacity ---------------------------------------------------------------------
 
 
 def render_capacity(name: str, report: Mapping[str, Any]) -> str:
@@ -75,22 +79,22 @@ def render_capacity(name: str, report: Mapping[str, Any]) -> str:
 
 def _plot_quantiles(report: Mapping[str, Any]) -> Picture:
     power = np.array([entry["kw"] for entry in report["quantiles"]])
-    chance = np.array([entry["probability"] for entry in report["quantiles"]])
+    probability = np.array([entry["probability"] for entry in report["quantiles"]])
     curve = {
         "type": "scatter",
         "mode": "lines",
         "name": "probability of a shortfall",
         "x": plain(power),
-        "y": plain(100 * chance),
+        "y": plain(100 * probability),
         "line": {"color": "@plan", "width": 2},
         "hovertemplate": "%{y:.2f} % for less than %{x:,.1f} kW<extra></extra>",
     }
-    miss = 100 * (1 - report["confidence"])
-    marks = [
-        _point("firm capacity", report["capacity_kw"], miss, "@uncontrolled"),
-        _point("certified bound", report["certified_kw"], miss, "@battery"),
+    shortfall_percent = 100 * (1 - report["confidence"])
+    markers = [
+        _point("firm capacity", report["capacity_kw"], shortfall_percent, "@uncontrolled"),
+        _point("certified bound", report["certified_kw"], shortfall_percent, "@battery"),
     ]
-    figure = layout(
+    chart_layout = layout(
         xaxis=axis("available power (kW)"),
         yaxis=axis("probability of less (%)", rangemode="tozero"),
     )
@@ -99,7 +103,7 @@ def _plot_quantiles(report: Mapping[str, Any]) -> Picture:
         title="Distribution of the available power",
         caption="The curve is computed from the sums that the committee revealed. The certified "
         "bound is never above the exact quantile, whatever the sizes of the devices.",
-        figure={"data": [curve, *marks], "layout": figure},
+        figure={"data": [curve, *markers], "layout": chart_layout},
     )
 
 
@@ -115,7 +119,7 @@ def _point(name: str, x: float, y: float, colour: str) -> dict[str, Any]:
     }
 
 
-# -- a market ---------------------------------------------------------------------------
+# -- market ----------------------------------------------------------------------------
 
 
 def render_market(
@@ -158,19 +162,19 @@ def render_market(
         for entry in report["flags"]
     ]
     rejected = [(entry["participant"], entry["reason"]) for entry in report["rejected"]]
-    awards = [
+    trade_rows = [
         (entry["participant"], describe_trade(entry, units))
         for entry in sorted(report["trades"], key=lambda entry: -entry["quantity"])[:AWARDS_SHOWN]
     ]
-    pictures = [_plot_curves(last, is_buy, prices, quantities)]
+    charts = [_plot_curves(last, is_buy, prices, quantities)]
     if len(rounds) > 1:
-        pictures += [
+        charts += [
             _plot_by_round(rounds, "price", "Price"),
             _plot_by_round(rounds, "volume", "Volume"),
         ]
     return _page(
         "round.html.j2",
-        pictures,
+        charts,
         name=name,
         title=market_title(report, units),
         facts=facts,
@@ -181,15 +185,15 @@ def render_market(
                 flags,
             ),
             ("Rejected orders", ["participant", "reason"], rejected),
-            (_awards_title(report), ["participant", "trade"], awards),
+            (_awards_title(report), ["participant", "trade"], trade_rows),
         ],
     )
 
 
 def _awards_title(report: Mapping[str, Any]) -> str:
     count = len(report["trades"])
-    most = f", the largest {AWARDS_SHOWN} of {count}" if count > AWARDS_SHOWN else ""
-    return f"Trades{most} (the committee revealed each only to its owner)"
+    suffix = f", the largest {AWARDS_SHOWN} of {count}" if count > AWARDS_SHOWN else ""
+    return f"Trades{suffix} (the committee revealed each only to its owner)"
 
 
 def _plot_by_round(rounds: Sequence[Mapping[str, Any]], key: str, title: str) -> Picture:
@@ -204,12 +208,12 @@ def _plot_by_round(rounds: Sequence[Mapping[str, Any]], key: str, title: str) ->
         "hovertemplate": f"round %{{x}}: {key} %{{y:,.6g}}<extra></extra>",
     }
     ticks = {"dtick": 1} if len(rounds) <= 20 else {}
-    figure = layout(xaxis=axis("round", **ticks), yaxis=axis(key))
+    chart_layout = layout(xaxis=axis("round", **ticks), yaxis=axis(key))
     return Picture(
         name=f"course-{key}",
         title=f"{title} round by round",
         caption="Rounds in which nobody traded have no price.",
-        figure={"data": [line], "layout": figure},
+        figure={"data": [line], "layout": chart_layout},
     )
 
 
@@ -235,10 +239,10 @@ def _plot_curves(
         )
     if report["price"] is not None:
         lines.append(_point("cleared", report["volume"], report["price"], "@uncontrolled"))
-    figure = layout(xaxis=axis("quantity", rangemode="tozero"), yaxis=axis("price"))
+    chart_layout = layout(xaxis=axis("quantity", rangemode="tozero"), yaxis=axis("price"))
     return Picture(
         name="curves",
         title="Supply and demand curves",
         caption="Quantities are shown after caps and weights.",
-        figure={"data": lines, "layout": figure},
+        figure={"data": lines, "layout": chart_layout},
     )

@@ -77,7 +77,7 @@ def spreadsheet_csv(table: pd.DataFrame) -> str:
 
 
 def heading(column: str, currency: str) -> str:
-    """Return the name of a column of a site's schedule as people read it: ``load (kW)``."""
+    """Return the display heading of a schedule's column, such as ``load (kW)``."""
     for ending, unit in (("_kwh", SITE.energy), ("_kw", SITE.power)):
         if column.endswith(ending):
             name = column.removesuffix(ending).replace("_", " ")
@@ -86,5 +86,5 @@ def heading(column: str, currency: str) -> str:
 
 
 def _in_kilo(column: "pd.Series[Any]") -> "pd.Series[Any]":
-    """Convert from MW or MWh."""
+    """Convert MW to kW, or MWh to kWh."""
     return (column * SITE.factor).round(_DECIMALS) + 0.0

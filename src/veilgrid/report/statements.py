@@ -1,4 +1,8 @@
-"""Members' statements and the operator's table as printable HTML and as CSV."""
+"""Members' billing statements and the operator's table of accounts as HTML and CSV.
+
+The sharing *key* is the rule that allocates the members' feed-in to their consumption. A billing
+period is *closed* once its bill has been archived; after that it can only be corrected.
+"""
 
 from collections.abc import Sequence
 from datetime import date, timedelta
@@ -64,7 +68,7 @@ def period_text(
     With ``is_short``, a whole calendar month is written as ``June 2026``, and a part of it as
     ``8 to 14 June 2026``.
     """
-    times = [horizon.local_time(at) for at in (first, end or horizon.interval_count)]
+    times = [horizon.local_time(interval) for interval in (first, end or horizon.interval_count)]
     if any(f"{time:%H%M}" != "0000" for time in times):
         return " to ".join(f"{time.day} {time:%B %Y, %H:%M}" for time in times)
     return days_text(times[0].date(), times[1].date() - timedelta(days=1), is_short=is_short)
@@ -121,6 +125,7 @@ def accounts_html(bill: Bill) -> str:
     template = _environment().get_template("accounts.html.j2")
     return template.render(
         bill=bill,
+        warnings=bill.remarks,
         terms=bill.terms,
         period=period_text(bill.terms.horizon),
         sums=sums,
@@ -154,8 +159,8 @@ def accounts_csv(bill: Bill) -> str:
     """Return the operator's table with one row for each member."""
 
     def cell(name: str, value: Any) -> object:
-        places = 6 if name.endswith("_kwh") else 2
-        return f"{value:.{places}f}" if isinstance(value, float) else value
+        decimals = 6 if name.endswith("_kwh") else 2
+        return f"{value:.{decimals}f}" if isinstance(value, float) else value
 
     common = {"period": bill.terms.period(), "currency": bill.terms.currency}
     rows = [statement.to_dict() | common for statement in bill.statements]

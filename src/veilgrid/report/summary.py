@@ -1,4 +1,9 @@
-"""The summary of a planned day: the JSON object that ``veilgrid run --json`` prints."""
+"""The summary of a planned day: the JSON object that ``veilgrid run --json`` prints.
+
+docs/cli.md describes the keys, whose spelling is fixed. ``lacking`` lists unserved demand,
+``remarks`` warnings, ``exposed`` which role sees which data, and ``opened`` the public outputs of
+the multi-party computation. ``gap_of_choices`` is the optimality gap due to integer decisions.
+"""
 
 import math
 from collections.abc import Sequence
@@ -31,7 +36,7 @@ def summary_of(
     coordination: str | None = None,
     lacking: Sequence[Shortfall] = (),
 ) -> Summary:
-    """Return the keys of ``run --json`` [contract]."""
+    """Return the JSON object of ``veilgrid run --json``."""
     outcome, scheme = plan.outcome, SCHEMES[plan.scheme]
     last = outcome.history[-1] if outcome.history else None
     has_plan = plan.settlement is not None
@@ -82,15 +87,15 @@ def summary_of(
             }
             for shortfall in lacking
         ],
-        "remarks": [str(remark) for remark in scenario.remarks],
+        "remarks": [str(warning) for warning in scenario.remarks],
         **({"opened": outcome.opened} if outcome.opened else {}),
     }
 
 
 def _residual(last: float | None, certified: float | None) -> float | None:
-    """Return the residual of the last iteration, or what was certified where it measured none."""
-    known = finite(last)
-    return certified if known is None else known
+    """Return the residual of the last iteration, or the certificate's if none was measured."""
+    measured = finite(last)
+    return certified if measured is None else measured
 
 
 def _certificate(plan: DayPlan) -> Summary:
@@ -113,8 +118,8 @@ def _certificate(plan: DayPlan) -> Summary:
 def _ac_check(plan: DayPlan) -> Summary:
     check = plan.ac_check
     if check is None:
-        nothing = dict.fromkeys(("vm_min_pu", "vm_max_pu", "loading_max"))
-        return {"passed": False, **nothing, "findings": []}
+        nulls = dict.fromkeys(("vm_min_pu", "vm_max_pu", "loading_max"))
+        return {"passed": False, **nulls, "findings": []}
     return {
         "passed": check.passed,
         "vm_min_pu": check.vm_min_pu,

@@ -1,4 +1,9 @@
-"""Plain-language descriptions of a run: its outcome, cost and savings."""
+"""Plain-language descriptions of a run: its outcome, cost and savings.
+
+A summary is the JSON object of ``veilgrid run --json``. *Alone* is the stand-alone baseline, in
+which each site optimises by itself, and a *joint* scheme is any other. The key ``opened`` holds the
+public outputs of a multi-party computation.
+"""
 
 import math
 from collections.abc import Mapping, Sequence
@@ -65,11 +70,11 @@ def saving_percent(cost: float | None, costs_alone: Sequence[float]) -> float | 
     It is meaningless if the total is a net income, or if the sites' stand-alone costs and incomes
     nearly cancel, so that a few cents would be hundreds of per cent.
     """
-    alone = math.fsum(costs_alone)
-    least = max(0.01, NETTED_SHARE_MIN * math.fsum(abs(amount) for amount in costs_alone))
-    if cost is None or cost < 0.0 or alone < least:
+    cost_alone = math.fsum(costs_alone)
+    threshold = max(0.01, NETTED_SHARE_MIN * math.fsum(abs(amount) for amount in costs_alone))
+    if cost is None or cost < 0.0 or cost_alone < threshold:
         return None
-    return 100.0 * (alone - cost) / alone
+    return 100.0 * (cost_alone - cost) / cost_alone
 
 
 def _costs_alone(summary: Mapping[str, Any]) -> list[float]:
@@ -93,7 +98,7 @@ def against_alone(summary: Mapping[str, Any], currency: str) -> str:
 
 
 def period(horizon: Horizon) -> str:
-    """Describe the planned period."""
+    """Return "day" if the horizon is one calendar day long, and "horizon" otherwise."""
     is_day = horizon.hours * horizon.interval_count in (23.0, 24.0, 25.0)
     return "day" if is_day else "horizon"
 
@@ -179,20 +184,22 @@ def _gains(summary: Mapping[str, Any], currency: str) -> Fact | None:
     }
     if not gains or not is_joint(summary.get("scheme")):
         return None
-    most = max(gains, key=lambda site: gains[site])
-    least = min(gains, key=lambda site: gains[site])
-    if gains[most] < HALF_A_CENT and gains[least] > -HALF_A_CENT:
+    best_site = max(gains, key=lambda site: gains[site])
+    worst_site = min(gains, key=lambda site: gains[site])
+    if gains[best_site] < HALF_A_CENT and gains[worst_site] > -HALF_A_CENT:
         return None
     gaining = sum(gain >= HALF_A_CENT for gain in gains.values())
-    is_fair = settlement.get("individually_rational") is not False
-    text = f"most at {most}: {money(gains[most], currency)}; "
+    is_rational = settlement.get("individually_rational") is not False
+    text = f"most at {best_site}: {money(gains[best_site], currency)}; "
     text += (
         "nobody is worse off than alone"
-        if is_fair
-        else f"{least} is worse off by {money(-gains[least], currency)}"
+        if is_rational
+        else f"{worst_site} is worse off by {money(-gains[worst_site], currency)}"
     )
     value = f"{gaining} of {len(gains)} sites"
-    return Fact(label="Who gains", value=value, detail=text, verdict="good" if is_fair else "bad")
+    return Fact(
+        label="Who gains", value=value, detail=text, verdict="good" if is_rational else "bad"
+    )
 
 
 def site_facts(summary: Mapping[str, Any], site: str, currency: str) -> list[Fact]:
@@ -207,13 +214,13 @@ def site_facts(summary: Mapping[str, Any], site: str, currency: str) -> list[Fac
         Fact(
             label="Pays to the others" if payment >= 0.0 else "Gets from the others",
             value=money(abs(payment), currency),
-            detail=f"bears {money(float(account['cost']), currency)} in all, its devices included",
+            detail=f"total cost {money(float(account['cost']), currency)}, including its devices",
         )
     ]
     if is_joint(summary.get("scheme")):
         alone = money(float(account["cost_alone"]), currency)
         verdict = "good" if saved > -HALF_A_CENT else "bad"
-        detail = f"alone it would bear {alone}"
+        detail = f"alone its cost would be {alone}"
         facts.append(Fact("Saves", money(saved, currency), detail, verdict))
     return facts
 
@@ -264,4 +271,4 @@ def size(amount: float) -> str:
 
 def remarks(summary: Mapping[str, Any]) -> list[str]:
     """List the warnings about the input; runs of earlier versions have none."""
-    return [str(remark) for remark in summary.get("remarks") or []]
+    return [str(warning) for warning in summary.get("remarks") or []]

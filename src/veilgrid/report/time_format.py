@@ -12,5 +12,5 @@ def clock(horizon: Horizon, interval: int) -> str:
     moment = horizon.local_time(interval)
     first, last = horizon.local_time(0), horizon.local_time(horizon.interval_count - 1)
     date = f"{moment:%Y-%m-%d} " if first.date() != last.date() else ""
-    is_changed = first.utcoffset() != last.utcoffset()
-    return date + moment.isoformat()[11:16] + (moment.isoformat()[19:] if is_changed else "")
+    has_dst_change = first.utcoffset() != last.utcoffset()
+    return date + moment.isoformat()[11:16] + (moment.isoformat()[19:] if has_dst_change else "")

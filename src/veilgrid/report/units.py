@@ -27,7 +27,7 @@ class Units:
 
     @property
     def energy(self) -> str:
-        """Unit of energy."""
+        """The unit of energy."""
         return f"{self.power}h"
 
     def told(self, value: float, digits: int = 2) -> str:

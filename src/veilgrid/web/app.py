@@ -6,6 +6,10 @@
 A route under ``/api`` returns a structure of :mod:`veilgrid.web.model` as JSON, and the matching
 page renders the same structure. ``feed.publish(event)`` sends an event to all open pages
 (:mod:`veilgrid.web.events`); pass ``events=PATH`` to follow a file of events.
+
+A *run* is the results folder of a planned day, and a *round* is that of a private analytics
+command. The routes ``/figures`` and ``/api/figures`` show the signed results of an MPC committee.
+The *form key* is the anti-CSRF token of the forms.
 """
 
 import asyncio
@@ -32,7 +36,7 @@ from starlette.responses import RedirectResponse, Response, StreamingResponse
 from starlette.routing import Route
 
 from veilgrid.errors import Finding, InputError
-from veilgrid.report import text as words
+from veilgrid.report import text as run_text
 from veilgrid.report.file_names import file_names
 from veilgrid.report.page import asset, embedded
 from veilgrid.report.plots.style import fixed
@@ -78,7 +82,7 @@ class AppState:
     planning: Planning | None
     jobs: Jobs | None
     heartbeat_s: float = HEARTBEAT_S
-    watch: ProcessWatch | None = None
+    monitor: ProcessWatch | None = None
     clock: Callable[[], float] = time.time
     stream_count: int = 0
     tasks: list[asyncio.Task[None]] = field(default_factory=list)
@@ -92,7 +96,7 @@ def create_app(
     events: Path | None = None,
     bounds: Bounds | None = None,
     hosts: Collection[str] = LOOPBACK,
-    reader: Token | None = None,
+    read_token: Token | None = None,
     heartbeat_s: float = HEARTBEAT_S,
     watch: ProcessWatch | None = None,
     clock: Callable[[], float] = time.time,
@@ -113,24 +117,26 @@ def create_app(
         The server's resource limits.
     hosts
         The accepted values of the Host header.
-    reader
+    read_token
         A token that every request needs, for a server that other machines reach.
     heartbeat_s : > 0
         The interval of keep-alive comments on an idle event stream.
     watch
-        The deployment whose processes, plans and bills are shown.
+        The monitor of the deployment whose processes, plans and bills are shown.
     clock
         Returns the current time in seconds since 1970.
     """
-    limits, live = bounds or Bounds(), feed or EventFeed()
+    limits, event_feed = bounds or Bounds(), feed or EventFeed()
     catalogue = Catalogue(Path(folder))
-    jobs = None if planning is None else Jobs(catalogue.folder, live, limits, planning.command)
-    state = AppState(catalogue, live, limits, planning, jobs, heartbeat_s, watch, clock)
+    jobs = (
+        None if planning is None else Jobs(catalogue.folder, event_feed, limits, planning.command)
+    )
+    state = AppState(catalogue, event_feed, limits, planning, jobs, heartbeat_s, watch, clock)
 
     app = Starlette(
         routes=_routes(),
         lifespan=_lifespan(state, events),
-        middleware=[Middleware(Guard, bounds=limits, hosts=hosts, reader=reader)],
+        middleware=[Middleware(Guard, bounds=limits, hosts=hosts, read_token=read_token)],
         exception_handlers={
             HTTPException: _on_http,
             InputError: _on_input,
@@ -146,14 +152,14 @@ def create_app(
 def _lifespan(
     state: AppState, events: Path | None
 ) -> Callable[[Starlette], AbstractAsyncContextManager[None]]:
-    """Follow the file of events while the server runs; end streams and jobs with it."""
+    """Follow the file of events while the server runs, and end streams and jobs at shutdown."""
 
     @asynccontextmanager
     async def running(_app: Starlette) -> AsyncIterator[None]:
         if events is not None:
             state.tasks.append(asyncio.create_task(follow(events, state.feed)))
-        if state.watch is not None:
-            state.tasks.append(asyncio.create_task(_poll_processes(state.watch)))
+        if state.monitor is not None:
+            state.tasks.append(asyncio.create_task(_poll_processes(state.monitor)))
         yield
         state.feed.close()
         for task in state.tasks:
@@ -166,10 +172,10 @@ def _lifespan(
     return running
 
 
-async def _poll_processes(watch: ProcessWatch) -> None:
+async def _poll_processes(monitor: ProcessWatch) -> None:
     """Poll a deployment's processes until cancelled."""
     while True:
-        await asyncio.to_thread(watch.poll)
+        await asyncio.to_thread(monitor.poll)
         await asyncio.sleep(POLL_INTERVAL_S)
 
 
@@ -242,28 +248,26 @@ def _respond(request: Request, value: Any, template: str, status: int = 200) -> 
 
 
 def _page(request: Request, template: str, value: Any, status: int = 200, **more: Any) -> Response:
-    pictures: list[Chart] = getattr(value, "pictures", [])
+    charts: list[Chart] = getattr(value, "pictures", [])
     text = (
         _environment()
         .get_template(template)
         .render(
             view=value,
-            pictures=pictures,
-            figures=embedded({picture.name: picture.figure for picture in pictures})
-            if pictures
-            else "",
+            charts=charts,
+            figures=embedded({chart.name: chart.figure for chart in charts}) if charts else "",
             can_start=_state(request).planning is not None,
-            has_processes=_state(request).watch is not None,
-            has_figures=_committee_folder(request) is not None,
+            has_processes=_state(request).monitor is not None,
+            has_committee=_committee_folder(request) is not None,
             roles=_local_roles(request),
             template=template,
             path=request.url.path,
             **{
                 "form_key": _form_key(request),
-                "given": {},
+                "form_values": {},
                 "problems": [],
-                "remarks": (),
-                "kept": "",
+                "warnings": (),
+                "saved_name": "",
                 **more,
             },
         )
@@ -350,17 +354,17 @@ def _home(request: Request) -> Response:
 
 
 def _local_roles(request: Request) -> Collection[str]:
-    watch = _state(request).watch
-    return () if watch is None else watch.local_roles
+    monitor = _state(request).monitor
+    return () if monitor is None else monitor.local_roles
 
 
 def _host(request: Request, *roles: str) -> tuple[HostFiles, list[Process]]:
     """Return this host's files and the status of all processes, if it runs one of the roles."""
     state = _state(request)
-    if state.watch is None or state.watch.local_roles.isdisjoint(roles):
+    if state.monitor is None or state.monitor.local_roles.isdisjoint(roles):
         problem = f"no {' or '.join(roles)} process of a deployment is on this host"
         raise HTTPException(404, f"{problem}; use `veilgrid serve --deployment DIR` where it runs")
-    return state.watch.host_files(state.clock()), state.watch.processes().processes
+    return state.monitor.host_files(state.clock()), state.monitor.processes().processes
 
 
 def _member(request: Request) -> Response:
@@ -441,17 +445,17 @@ def _live(request: Request) -> Response:
 
 
 def _processes(request: Request) -> Response:
-    watch = _state(request).watch
-    if watch is None:
+    monitor = _state(request).monitor
+    if monitor is None:
         raise HTTPException(
             404, "no deployment is monitored; use `veilgrid serve --deployment DIR`"
         )
-    return _respond(request, watch.processes(), "processes.html.j2")
+    return _respond(request, monitor.processes(), "processes.html.j2")
 
 
 def _committee_folder(request: Request) -> Path | None:
-    watch = _state(request).watch
-    return None if watch is None else watch.committee_folder
+    monitor = _state(request).monitor
+    return None if monitor is None else monitor.committee_folder
 
 
 def _figures(request: Request) -> Response:
@@ -480,21 +484,21 @@ async def _events(request: Request) -> Response:
         raise HTTPException(503, "too many live streams are open", {"retry-after": "10"})
     last_id = request.headers.get("last-event-id") or request.query_params.get("after") or "0"
     limit = request.query_params.get("limit")
-    wrong = [
+    errors = [
         Finding(name, "is not a whole number")
         for name, text in (("after", last_id), ("limit", limit or "0"))
         if not (text.isascii() and text.isdecimal() and len(text) < 16)
     ]
-    if wrong:
-        raise InputError(wrong)
+    if errors:
+        raise InputError(errors)
 
     async def body() -> AsyncIterator[bytes]:
         sent = 0
         state.stream_count += 1
         try:
-            async for part in state.feed.stream(int(last_id), state.heartbeat_s):
-                yield part
-                sent += part.startswith(b"id:")
+            async for chunk in state.feed.stream(int(last_id), state.heartbeat_s):
+                yield chunk
+                sent += chunk.startswith(b"id:")
                 if limit is not None and sent >= int(limit):
                     return
         finally:
@@ -512,14 +516,14 @@ def _static(request: Request) -> Response:
     return Response(text, headers={"cache-control": "max-age=3600"}, media_type=kind)
 
 
-# -- starting --------------------------------------------------------------------------
+# -- planning jobs ---------------------------------------------------------------------
 
 
 def _scenarios(request: Request) -> Scenarios:
     state = _state(request)
     schemes = list(state.planning.schemes) if state.planning else []
-    known = [entry for entry, _ in state.catalogue.scenarios().values()]
-    return Scenarios(known, schemes, state.planning is not None)
+    entries = [entry for entry, _ in state.catalogue.scenarios().values()]
+    return Scenarios(entries, schemes, state.planning is not None)
 
 
 def _plan_page(request: Request) -> Response:
@@ -528,7 +532,7 @@ def _plan_page(request: Request) -> Response:
     values = {
         key: request.query_params[key] for key in PREFILLED_FIELDS if key in request.query_params
     }
-    return _page(request, "plan.html.j2", _scenarios(request), given=values)
+    return _page(request, "plan.html.j2", _scenarios(request), form_values=values)
 
 
 def _jobs_of(request: Request) -> tuple[Planning, Jobs]:
@@ -577,11 +581,11 @@ def _set_session_cookie(planning: Planning, response: Response) -> Response:
 async def _submit(request: Request, body: object) -> Job:
     state = _state(request)
     planning, jobs = _jobs_of(request)
-    known = await asyncio.to_thread(state.catalogue.scenarios)
-    paths = {name: path for name, (_, path) in known.items()}
+    scenarios = await asyncio.to_thread(state.catalogue.scenarios)
+    paths = {name: path for name, (_, path) in scenarios.items()}
     reserved = jobs.names()
-    order = parse_order(body, paths, planning.schemes, state.catalogue.folder, reserved)
-    return jobs.submit(order, paths[order.scenario])
+    job_request = parse_order(body, paths, planning.schemes, state.catalogue.folder, reserved)
+    return jobs.submit(job_request, paths[job_request.scenario])
 
 
 async def _start(request: Request) -> Response:
@@ -591,10 +595,10 @@ async def _start(request: Request) -> Response:
         raise HTTPException(415, "the body must be application/json")
     body = await request.body()
     try:
-        order = msgspec.json.decode(body)
+        job_request = msgspec.json.decode(body)
     except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
         raise HTTPException(400, "the body is not JSON") from None
-    job = await _submit(request, order)
+    job = await _submit(request, job_request)
     return _json(job, 202, {"location": f"/api/jobs/{job.id}"})
 
 
@@ -643,14 +647,14 @@ async def _upload(request: Request) -> Response:
             )
         except InputError as error:
             return await _redisplay_form(request, {"folder": name}, 422, error.findings, planning)
-    known = await asyncio.to_thread(_scenarios, request)
-    more = {
-        "given": {"scenario": saved_name},
-        "remarks": scenario.remarks,
-        "kept": saved_name,
+    scenarios = await asyncio.to_thread(_scenarios, request)
+    context = {
+        "form_values": {"scenario": saved_name},
+        "warnings": scenario.remarks,
+        "saved_name": saved_name,
         "form_key": _new_form_key(planning),
     }
-    return _set_session_cookie(planning, _page(request, "plan.html.j2", known, 201, **more))
+    return _set_session_cookie(planning, _page(request, "plan.html.j2", scenarios, 201, **context))
 
 
 async def _redisplay_form(
@@ -661,12 +665,14 @@ async def _redisplay_form(
     authenticated: Planning | None = None,
 ) -> Response:
     """Show the form again with its values, asking for the token unless it was correct."""
-    known = await asyncio.to_thread(_scenarios, request)
-    more: dict[str, Any] = {"given": values, "problems": list(problems)}
+    scenarios = await asyncio.to_thread(_scenarios, request)
+    context: dict[str, Any] = {"form_values": values, "problems": list(problems)}
     if authenticated is None:
-        return _page(request, "plan.html.j2", known, status, **more)
-    more["form_key"] = _new_form_key(authenticated)
-    return _set_session_cookie(authenticated, _page(request, "plan.html.j2", known, status, **more))
+        return _page(request, "plan.html.j2", scenarios, status, **context)
+    context["form_key"] = _new_form_key(authenticated)
+    return _set_session_cookie(
+        authenticated, _page(request, "plan.html.j2", scenarios, status, **context)
+    )
 
 
 async def _cancel_form(request: Request) -> Response:
@@ -702,7 +708,7 @@ async def _job(request: Request) -> Response:
     return _respond(request, job, "job.html.j2")
 
 
-# -- files of the package --------------------------------------------------------------
+# -- static files and templates --------------------------------------------------------
 
 
 @cache
@@ -735,10 +741,10 @@ def _environment() -> Environment:
     )
     environment.filters.update(FILTERS)
     environment.filters["fixed"] = fixed
-    environment.filters["place"] = lambda text: quote(str(text), safe="/")
-    environment.globals["size"] = words.size
-    environment.globals["statuses"] = words.STATUSES
-    environment.globals["scheme_words"] = words.SCHEMES
-    environment.globals["seen_by"] = words.SEEN_BY
-    environment.globals["usual_schemes"] = words.USUAL_SCHEMES
+    environment.filters["url_path"] = lambda text: quote(str(text), safe="/")
+    environment.globals["size"] = run_text.size
+    environment.globals["statuses"] = run_text.STATUSES
+    environment.globals["scheme_descriptions"] = run_text.SCHEMES
+    environment.globals["seen_by"] = run_text.SEEN_BY
+    environment.globals["recommended_schemes"] = run_text.USUAL_SCHEMES
     return environment

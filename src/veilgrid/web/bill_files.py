@@ -1,4 +1,4 @@
-"""Serve the statements and accounts of closed periods under the paths of the archive.
+"""Serve the statements and accounts of archived billing periods under the archive's paths.
 
 A requested name is only compared with the names that a stored bill has. It never becomes a path.
 """

@@ -1,5 +1,8 @@
 """Index the results in the served folder.
 
+A *run* is the results folder of a planned day, and a *round* is that of a private analytics command
+such as ``veilgrid aggregate``.
+
 An id is a path that was found by walking the folder. Requests are looked up among these ids and
 never used as paths, so ``..``, absolute paths and links cannot escape the folder.
 """
@@ -19,11 +22,11 @@ import pandas as pd
 from veilgrid.errors import Finding, InputError, VeilgridError
 from veilgrid.plan.tables import COLUMNS
 from veilgrid.report import page
-from veilgrid.report import text as words
+from veilgrid.report import text as run_text
 from veilgrid.report.plots.charts import site_schedule
 from veilgrid.report.plots.style import Picture, View
 from veilgrid.report.results import MARKER, REPORT, SUMMARY, RunRecord, damage, read_run
-from veilgrid.report.results import SCENARIO as OWN_SCENARIO
+from veilgrid.report.results import SCENARIO as RUN_SCENARIO
 from veilgrid.report.round_text import describe_value, market_title, promise
 from veilgrid.report.schedules import heading, site_schedules, spreadsheet_csv
 from veilgrid.report.time_format import clock
@@ -88,7 +91,7 @@ class Catalogue:
 
     def overview(self) -> Overview:
         """List all results, newest first."""
-        folders, is_cut = self.folders()
+        folders, is_truncated = self.folders()
         runs = [
             _run_entry(name, path, self._problem(path))
             for name, path in folders.items()
@@ -104,12 +107,12 @@ class Catalogue:
             runs=sorted(runs, key=lambda run: run.written, reverse=True),
             rounds=sorted(rounds, key=lambda entry: entry.written, reverse=True),
             comparisons=[name for name, path in folders.items() if _is_file(path / COMPARE_PAGE)],
-            is_cut=is_cut,
+            is_cut=is_truncated,
             by_processes=self._by_processes(),
         )
 
     def _by_processes(self) -> DayByProcesses | None:
-        """Return the day of ``veilgrid up``; a result of another shape is that of a round."""
+        """Return the result that ``veilgrid up`` wrote, or None if there is none of that shape."""
         path = self.folder / "result.json"
         try:
             return msgspec.convert(_json(path), DayByProcesses) if _is_file(path) else None
@@ -119,7 +122,7 @@ class Catalogue:
     def _problem(self, path: Path) -> str:
         """Describe any damage to a run. Its files are reread only after a change."""
         try:
-            files = sorted((*path.iterdir(), *(path / OWN_SCENARIO).iterdir()))
+            files = sorted((*path.iterdir(), *(path / RUN_SCENARIO).iterdir()))
             state = tuple(file.stat().st_mtime_ns for file in files)
             if self._checked.get(path, ((), ""))[0] != state:
                 problem = damage(path)
@@ -130,15 +133,18 @@ class Catalogue:
 
     def scenarios(self) -> dict[str, tuple[ScenarioEntry, Path]]:
         """Return the scenarios that can be planned: bundled ones, then those in the folder."""
-        known = {
+        by_id = {
             name: (ScenarioEntry(name, "bundled"), path)
             for name, path in bundled_scenarios().items()
         }
         for name, path in self.folders()[0].items():
-            if _is_file(path / "scenario.toml") and name not in known:
-                is_own = path.name == OWN_SCENARIO and _is_run(path.parent)
-                known[name] = (ScenarioEntry(name, "of a run" if is_own else "folder"), path)
-        return known
+            if _is_file(path / "scenario.toml") and name not in by_id:
+                belongs_to_run = path.name == RUN_SCENARIO and _is_run(path.parent)
+                by_id[name] = (
+                    ScenarioEntry(name, "of a run" if belongs_to_run else "folder"),
+                    path,
+                )
+        return by_id
 
     def _folder(self, name: str) -> Path:
         path = self.folders()[0].get(name)
@@ -197,7 +203,7 @@ class Catalogue:
             number=number,
             site=site,
             scenario=record.scenario.name,
-            facts=_cards(words.site_facts(record.summary, site, record.scenario.currency)),
+            facts=_cards(run_text.site_facts(record.summary, site, record.scenario.currency)),
             columns=[heading(str(column), record.scenario.currency) for column in rows.columns],
             rows=rows.to_numpy().tolist(),
             pictures=_figures([site_schedule(view, schedule)], with_figures=True),
@@ -226,11 +232,11 @@ class Catalogue:
         InputError
             There are fewer than two runs, or too many.
         """
-        chosen = list(dict.fromkeys(names))
-        if not 2 <= len(chosen) <= COMPARED_MAX:
-            problem = f"{len(chosen)} runs were chosen, expected 2 to {COMPARED_MAX}"
+        unique_names = list(dict.fromkeys(names))
+        if not 2 <= len(unique_names) <= COMPARED_MAX:
+            problem = f"{len(unique_names)} runs were chosen, expected 2 to {COMPARED_MAX}"
             raise InputError([Finding("run", problem, "choose runs in the list")])
-        records = {name: self.record(name) for name in chosen}
+        records = {name: self.record(name) for name in unique_names}
         return _comparison(records, with_figures)
 
     # -- rounds ------------------------------------------------------------------------
@@ -316,7 +322,7 @@ def _run_entry(name: str, path: Path, problem: str) -> RunEntry:
         written = _modification_time(path / MARKER)
     except (VeilgridError, OSError) as error:
         return RunEntry(id=name, problem=str(error))
-    known = {
+    fields = {
         "scenario": summary.get("scenario"),
         "scheme": summary.get("scheme"),
         "status": summary.get("status"),
@@ -324,14 +330,14 @@ def _run_entry(name: str, path: Path, problem: str) -> RunEntry:
         "cost_alone": summary.get("cost_alone"),
         "currency": summary.get("currency"),
         "saving_percent": summary.get("saving_percent"),
-        "certificate_accepted": words.part(summary, "certificate").get("accepted"),
-        "ac_passed": words.part(summary, "ac_check").get("passed"),
-        "individually_rational": words.part(summary, "settlement").get("individually_rational"),
+        "certificate_accepted": run_text.part(summary, "certificate").get("accepted"),
+        "ac_passed": run_text.part(summary, "ac_check").get("passed"),
+        "individually_rational": run_text.part(summary, "settlement").get("individually_rational"),
         "iterations": summary.get("iterations"),
         "seconds": summary.get("seconds"),
     }
-    known["start"], known["is_present"] = _period(path)
-    values = {key: value for key, value in known.items() if value is not None}
+    fields["start"], fields["is_present"] = _period(path)
+    values = {key: value for key, value in fields.items() if value is not None}
     try:
         return msgspec.convert({"id": name, "written": written, **values}, RunEntry)
     except msgspec.ValidationError as error:
@@ -341,7 +347,7 @@ def _run_entry(name: str, path: Path, problem: str) -> RunEntry:
 def _period(path: Path) -> tuple[str, bool]:
     """Return the local start time of a run's plan, and whether it covers the current time."""
     try:
-        text = (path / OWN_SCENARIO / "scenario.toml").read_text(encoding="utf-8")
+        text = (path / RUN_SCENARIO / "scenario.toml").read_text(encoding="utf-8")
         settings = tomllib.loads(text)
         begin = datetime.fromisoformat(settings["start"])
         end = begin + timedelta(minutes=settings["interval_minutes"] * settings["interval_count"])
@@ -384,20 +390,20 @@ def _schedules(record: RunRecord) -> Iterator[tuple[str, pd.DataFrame]]:
     return site_schedules(record.tables, record.scenario.currency)
 
 
-def _cards(facts: Sequence[words.Fact]) -> list[Card]:
+def _cards(facts: Sequence[run_text.Fact]) -> list[Card]:
     return [Card(fact.label, fact.value, fact.detail, fact.verdict) for fact in facts]
 
 
 def _figures(pictures: Sequence[Picture], with_figures: bool) -> list[Chart]:
     return [
         Chart(
-            picture.name,
-            picture.title,
-            picture.caption,
-            picture.height,
-            picture.figure if with_figures else None,
+            chart.name,
+            chart.title,
+            chart.caption,
+            chart.height,
+            chart.figure if with_figures else None,
         )
-        for picture in pictures
+        for chart in pictures
     ]
 
 
@@ -410,11 +416,11 @@ def _comparison(records: Mapping[str, RunRecord], with_figures: bool) -> Compari
     ]
     scenarios = {str(summary.get("scenario")) for summary in summaries}
     currencies = {str(summary.get("currency", "")) for summary in summaries}
-    remarks = []
+    warnings = []
     if len(scenarios) > 1:
-        remarks.append("The runs planned different scenarios, so their costs are not comparable.")
+        warnings.append("The runs planned different scenarios, so their costs are not comparable.")
     if len(currencies) > 1:
-        remarks.append("The runs use different currencies.")
+        warnings.append("The runs use different currencies.")
     has_optimum = len(scenarios) == 1 and bool(optima)
     entries = []
     for name, summary in zip(records, summaries, strict=True):
@@ -428,20 +434,19 @@ def _comparison(records: Mapping[str, RunRecord], with_figures: bool) -> Compari
     for name, row in zip(records, rows, strict=True):
         row["run"] = name
         row["scenario"] = str(records[name].summary.get("scenario"))
-    pictures = page.compare_pictures([{**row, "scheme": row["run"]} for row in rows])
+    charts = page.compare_pictures([{**row, "scheme": row["run"]} for row in rows])
     return Comparison(
         title=f"{len(rows)} runs side by side",
         currency=", ".join(sorted(currencies)),
         runs=list(records),
         rows=rows,
-        remarks=remarks,
-        pictures=_figures(pictures, with_figures),
+        remarks=warnings,
+        pictures=_figures(charts, with_figures),
     )
 
 
 def _round_title(kind: str, result: Mapping[str, Any]) -> str:
     """Summarise the result of a round in one line."""
-    number = words.number
     try:
         if kind == "capacity":
             percent = 100 * result["confidence"]
@@ -451,7 +456,7 @@ def _round_title(kind: str, result: Mapping[str, Any]) -> str:
     except (KeyError, TypeError, ValueError):  # Something else wrote this file.
         return kind
     if kind == "aggregate" and "function" in result:
-        value = number(result.get("value"))
+        value = run_text.number(result.get("value"))
         formatted = "withheld" if value is None else describe_value(result, value)
         return f"{result['function']}: {formatted}"
     if kind == "sensitivity":
@@ -472,10 +477,10 @@ _UNITS = {
 
 
 def _label(key: str) -> str:
-    """Return a key as people read it, with its unit: ``certified_kw`` is ``certified (kW)``."""
-    for ending, unit in _UNITS.items():
-        if key.endswith(ending):
-            name = key.removesuffix(ending).strip("_ ").replace("_", " ")
+    """Return the display label of a JSON key: ``certified_kw`` becomes ``certified (kW)``."""
+    for suffix, unit in _UNITS.items():
+        if key.endswith(suffix):
+            name = key.removesuffix(suffix).strip("_ ").replace("_", " ")
             return f"{name or 'time'} ({unit})"
     return key.replace("_", " ")
 
@@ -484,8 +489,8 @@ def _add_entry(key: str, value: object, facts: list[list[str]], listings: list[L
     """Add one entry of a result to the facts or the tables."""
     label = _label(key)
     if isinstance(value, Mapping):
-        for name, inner in value.items():
-            _add_entry(f"{key}, {name}", inner, facts, listings)
+        for name, nested in value.items():
+            _add_entry(f"{key}, {name}", nested, facts, listings)
     elif isinstance(value, list) and value and all(isinstance(item, Mapping) for item in value):
         columns = list(dict.fromkeys(str(name) for item in value for name in item))
         rows = [[_text(item.get(name)) for name in columns] for item in value[:ROWS_MAX]]
@@ -506,5 +511,5 @@ def _text(value: object) -> str:
         listed = ", ".join(_text(item) for item in value[:ROWS_MAX]) or "none"
         return listed + (f", ... {len(value):,} in all" if len(value) > ROWS_MAX else "")
     if isinstance(value, Mapping):
-        return ", ".join(f"{key} {_text(inner)}" for key, inner in value.items())
+        return ", ".join(f"{key} {_text(nested)}" for key, nested in value.items())
     return str(value)

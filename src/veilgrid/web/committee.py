@@ -1,4 +1,8 @@
-"""Display the committee results that a process on this host has stored."""
+"""Display the committee results that a process on this host has stored.
+
+A committee is a long-running group of MPC parties that computes and signs an aggregate in every
+interval. Results are stored in the folder ``figures``; their key ``question`` names the query.
+"""
 
 from collections.abc import Iterator, Sequence
 from datetime import UTC, datetime
@@ -25,13 +29,13 @@ def committee_view(folder: Path) -> CommitteeView:
     by_query: dict[str, list[dict[str, Any]]] = {}
     for line, check in zip(lines, checked, strict=True):
         if not check.problem:
-            figure = figure_in(line)
-            by_query.setdefault(figure.get("question", figure["function"]), []).append(figure)
+            result = figure_in(line)
+            by_query.setdefault(result.get("question", result["function"]), []).append(result)
     queries = sorted(by_query.items())
     return CommitteeView(
         committee=deployment.name,
-        facts=[_card(name, figures[-1]) for name, figures in queries],
-        pictures=[_chart(name, figures) for name, figures in queries],
+        facts=[_card(name, results[-1]) for name, results in queries],
+        pictures=[_chart(name, results) for name, results in queries],
         refused=sum(bool(check.problem) for check in checked),
     )
 
@@ -61,8 +65,8 @@ def _details(figure: dict[str, Any]) -> Iterator[str]:
     for entry in figure["rejected"]:
         by_reason.setdefault(entry["reason"], []).append(entry["source"])
     for reason, names in by_reason.items():
-        more = f" and {len(names) - _NAMED_MAX:,} more" if len(names) > _NAMED_MAX else ""
-        yield f"{reason}: {', '.join(names[:_NAMED_MAX])}{more}"
+        suffix = f" and {len(names) - _NAMED_MAX:,} more" if len(names) > _NAMED_MAX else ""
+        yield f"{reason}: {', '.join(names[:_NAMED_MAX])}{suffix}"
 
 
 def _chart(name: str, figures: Sequence[dict[str, Any]]) -> Chart:

@@ -29,7 +29,10 @@ class TimeAxis(msgspec.Struct, frozen=True):
 
 
 class Steps(msgspec.Struct, frozen=True):
-    """SVG paths in a box of 100 by 100: the outline, the areas above and below zero, and zero."""
+    """SVG paths in a 100 by 100 view box: the outline and the areas above and below zero.
+
+    ``zero`` is the y coordinate of the value zero.
+    """
 
     line: str
     above: str

@@ -26,7 +26,7 @@ import msgspec
 from veilgrid.errors import Finding, InputError, invariant
 
 FINAL_STATUSES = frozenset({"done", "unwanted", "failed", "cancelled"})
-"""The final statuses of a job."""
+"""The final statuses of a job; ``unwanted`` means that it finished without a valid plan."""
 KEEP_COUNT = 1000
 """The number of events that are buffered for clients that connect late."""
 SOURCES_MAX = 500
@@ -43,7 +43,7 @@ class Event(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tru
     ----------
     kind
         ``iteration`` (of a plan), ``job`` (queued, started, ended), ``process`` (of a
-        deployment), ``note``; others are shown as they are.
+        deployment) or ``note``; others are shown as they are.
     source
         The name of the job, run or process.
     status
@@ -173,7 +173,7 @@ class EventFeed:
 
 
 def encode_event(entry: Numbered) -> bytes:
-    """Write one server-sent event; JSON holds no line breaks, so one data line is enough."""
+    """Encode one server-sent event; JSON holds no line breaks, so one data line is enough."""
     data = msgspec.json.encode(entry.event)
     return b"id: %d\nevent: veilgrid\ndata: %b\n\n" % (entry.number, data)
 
@@ -218,8 +218,8 @@ def _publish_line(line: bytes, number: int, name: str, feed: EventFeed) -> None:
     if not line.strip():
         return
     try:
-        short = line if len(line) <= LINE_BYTES_MAX else b"!"
-        feed.publish(msgspec.json.decode(short, type=dict[str, Any]))
+        bounded_line = line if len(line) <= LINE_BYTES_MAX else b"!"
+        feed.publish(msgspec.json.decode(bounded_line, type=dict[str, Any]))
     except (msgspec.MsgspecError, InputError, UnicodeDecodeError):
         text = f"line {number} is not a valid event"
         feed.publish(Event(kind="note", source=name, status="unreadable", text=text))
@@ -227,20 +227,20 @@ def _publish_line(line: bytes, number: int, name: str, feed: EventFeed) -> None:
 
 def _validate_event(event: Event | Mapping[str, Any]) -> Event:
     try:
-        known = msgspec.to_builtins(event) if isinstance(event, Event) else dict(event)
-        validated = msgspec.convert(known, Event)
+        fields = msgspec.to_builtins(event) if isinstance(event, Event) else dict(event)
+        validated = msgspec.convert(fields, Event)
     except (msgspec.ValidationError, TypeError) as error:
         # The message of msgspec names keys and types, never values.
         raise InputError([Finding("event", str(error))]) from None
     if not validated.kind:
         raise InputError([Finding("event, key kind", "is empty")])
-    cut = {
+    truncated = {
         name: getattr(validated, name)[:TEXT_LENGTH_MAX]
         for name in ("kind", "source", "status", "text")
     }
     numbers = {name: _finite(getattr(validated, name)) for name in ("primal", "dual", "cost")}
     moment = validated.time[:40] or datetime.now(UTC).isoformat(timespec="milliseconds")
-    return msgspec.structs.replace(validated, time=moment, **cut, **numbers)
+    return msgspec.structs.replace(validated, time=moment, **truncated, **numbers)
 
 
 def _finite(value: float | None) -> float | None:

@@ -34,7 +34,10 @@ class StoredDevice(msgspec.Struct, frozen=True):
 
 
 class StoredSite(msgspec.Struct, frozen=True):
-    """One site in a plan file. The operator's file has only its name and its payment."""
+    """One site in a plan file. The operator's file has only its name and its payment.
+
+    ``kept`` holds the per-unit arrays that the site retains for re-planning, such as its load.
+    """
 
     site: str
     payment: float | None = None
@@ -76,7 +79,10 @@ class StoredResult(msgspec.Struct, frozen=True):
 
     @property
     def is_usable(self) -> bool:
-        """True if the run ended with a plan that no recorded check has rejected."""
+        """True if the run ended with a plan that no recorded check has rejected.
+
+        A process that has no outcome of its own reports a completed day as ``closed``.
+        """
         is_rejected = self.ac_check is not None and not self.ac_check.passed
         return self.status in ("converged", "closed") and not is_rejected
 
@@ -153,10 +159,10 @@ class HostFiles:
         deployment = self.processes[0].deployment
         if not deployment.closes:
             return ""
-        turn = following(deployment, present(deployment, self.now_s))
-        start = datetime.fromtimestamp(turn.begins_s, self.now.tzinfo)
+        planning_run = following(deployment, present(deployment, self.now_s))
+        start = datetime.fromtimestamp(planning_run.begins_s, self.now.tzinfo)
         when = f"{'today' if start.date() == self.now.date() else 'tomorrow'} at {start:%H:%M}"
-        subject = "the rest of that day" if turn.since else day_text(turn.day)
+        subject = "the rest of that day" if planning_run.since else day_text(planning_run.day)
         return f"The next planning run is {when} {start:%Z}, for {subject}."
 
 
@@ -168,8 +174,8 @@ def day_text(day: str) -> str:
 
 def position_in(horizon: Horizon, now_s: float) -> float | None:
     """Return the number of intervals that have passed, or None outside the horizon."""
-    passed = (now_s - horizon.local_time(0).timestamp()) / (60 * horizon.interval_minutes)
-    return passed if 0 <= passed < horizon.interval_count else None
+    elapsed = (now_s - horizon.local_time(0).timestamp()) / (60 * horizon.interval_minutes)
+    return elapsed if 0 <= elapsed < horizon.interval_count else None
 
 
 def neighbours(days: Sequence[str], day: str) -> tuple[str, str]:

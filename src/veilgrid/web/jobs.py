@@ -156,7 +156,7 @@ class Jobs:
         return frozenset(job.order.name for job in self._jobs.values() if not job.is_over)
 
     def submit(self, order: JobOrder, scenario: Path) -> Job:
-        """Put an order at the end of the queue.
+        """Put a request at the end of the queue.
 
         Raises
         ------
@@ -254,8 +254,8 @@ class Jobs:
             "currency": event.currency or None,
             "text": event.text or None,
         }
-        known = {key: value for key, value in updates.items() if value is not None}
-        self._jobs[number] = msgspec.structs.replace(self._jobs[number], **known)
+        changes = {key: value for key, value in updates.items() if value is not None}
+        self._jobs[number] = msgspec.structs.replace(self._jobs[number], **changes)
         job_event = msgspec.structs.replace(event, source=_source(number), status="running")
         self._feed.publish(job_event)
 
@@ -284,8 +284,8 @@ class Jobs:
         self._feed.publish(event)
 
     def _drop_old_jobs(self) -> None:
-        over = [number for number, job in self._jobs.items() if job.is_over]
-        for number in over[:-KEEP_COUNT]:
+        finished = [number for number, job in self._jobs.items() if job.is_over]
+        for number in finished[:-KEEP_COUNT]:
             del self._jobs[number]
 
 

@@ -182,24 +182,26 @@ def member_view(
     Missing
         This host does not run the site, or has no result for the day.
     """
-    owners, scenario = _local_sites(host)
-    site = site or next(iter(owners), "")
-    if site not in owners:
+    process_by_site, scenario = _local_sites(host)
+    site = site or next(iter(process_by_site), "")
+    if site not in process_by_site:
         raise Missing(site)
-    process = owners[site]
-    stored, results = plan_files(process), host.result_files(process)
+    process = process_by_site[site]
+    plan_paths, results = plan_files(process), host.result_files(process)
     zone = host.now.tzinfo if scenario is None else scenario.horizon.zone
-    now, days = host.now.astimezone(zone), sorted(stored.keys() | results.keys())
-    today = _current_day(host, stored, now.date().isoformat()) if process.deployment.closes else ""
+    now, days = host.now.astimezone(zone), sorted(plan_paths.keys() | results.keys())
+    today = (
+        _current_day(host, plan_paths, now.date().isoformat()) if process.deployment.closes else ""
+    )
     day = day or today
     if day not in (today, *days):
         raise Missing(day)
     result = host.decode(results[day][-1], StoredResult) if day in results else None
-    plan = _read_plan(host, stored[day], site) if day in stored else None
+    plan = _read_plan(host, plan_paths[day], site) if day in plan_paths else None
     if not day and result is not None and result.is_usable and scenario is not None:
         plan = next((_Plan(scenario, entry) for entry in result.sites if entry.site == site), None)
     reports = host.attempt(reports_folder(process), read_reports)
-    entries, billed = _statements(host, {site, f"{site} ({process.me.node})"})
+    entries, billing_terms = _statements(host, {site, f"{site} ({process.me.node})"})
     status = next((entry for entry in processes if entry.node == process.me.node), None)
     previous_day, next_day = neighbours([*days, today], day)
     site_day = _site_day(plan, host.now_s, reports.states if reports else {}) if plan else None
@@ -207,7 +209,7 @@ def member_view(
     return MemberView(
         community=process.deployment.name,
         site=site,
-        sites=list(owners),
+        sites=list(process_by_site),
         currency="" if scenario is None else scenario.currency,
         now=now.isoformat(timespec="seconds"),
         today=today,
@@ -217,10 +219,10 @@ def member_view(
         status=result.status if result else "",
         reason=(result.reason or result.left_out.get(site, "")) if result else "",
         plan=site_day,
-        month=_month_saving(host, stored, site, today) if today else None,
+        month=_month_saving(host, plan_paths, site, today) if today else None,
         statements=entries,
         visibility=visibility(
-            process.deployment, billed, is_operator_host=bool(host.with_role("operator"))
+            process.deployment, billing_terms, is_operator_host=bool(host.with_role("operator"))
         ),
         next_run=host.next_run(),
         live_at=datetime.fromtimestamp(live_s, zone).isoformat(timespec="seconds")
@@ -233,7 +235,7 @@ def member_view(
 
 
 def own_scenario(host: HostFiles, process: Settings) -> Scenario | None:
-    """Return the typical day of a site process, or None if its files are invalid."""
+    """Return a site process's own scenario, a typical day; None if its files are invalid."""
     folder = process.own_folder if process.file.data else Path(process.scenario)
     return host.attempt(folder, open_member_data)
 
@@ -250,14 +252,14 @@ def unmetered_buses(scenario: Scenario) -> set[str]:
 
 def _local_sites(host: HostFiles) -> tuple[dict[str, Settings], Scenario | None]:
     """Return the process of each metered site on this host, and one of their scenarios."""
-    owners: dict[str, Settings] = {}
+    process_by_site: dict[str, Settings] = {}
     scenario = None
     for process in host.with_role("site"):
-        typical = own_scenario(host, process)
-        hidden = set() if typical is None else unmetered_buses(typical)
-        owners |= {bus: process for bus in process.me.buses if bus not in hidden}
-        scenario = scenario or typical
-    return owners, scenario
+        typical_day = own_scenario(host, process)
+        unmetered = set() if typical_day is None else unmetered_buses(typical_day)
+        process_by_site |= {bus: process for bus in process.me.buses if bus not in unmetered}
+        scenario = scenario or typical_day
+    return process_by_site, scenario
 
 
 def _current_day(host: HostFiles, stored: Mapping[str, tuple[Path, Path]], date: str) -> str:
@@ -283,7 +285,7 @@ def _site_day(plan: _Plan, now_s: float, states: Mapping[str, DeviceState]) -> S
     scenario, site, horizon = plan.scenario, plan.site, plan.scenario.horizon
     position = position_in(horizon, now_s)
     interval = None if position is None else int(position)
-    if "load_p" in site.kept:
+    if "load_p" in site.kept:  # The per-unit load that was stored with the plan.
         load_mw = np.multiply(site.kept["load_p"], scenario.network.base_mva)
     else:
         names = [str(bus.name) for bus in scenario.network.buses]

@@ -143,7 +143,7 @@ class Guard:
     ----------
     hosts
         The accepted values of the Host header. The check prevents DNS rebinding.
-    reader
+    read_token
         The token that is required for reading, or None if only this host can connect.
     """
 
@@ -152,11 +152,11 @@ class Guard:
         app: ASGIApp,
         bounds: Bounds,
         hosts: Collection[str],
-        reader: Token | None = None,
+        read_token: Token | None = None,
         clock: Callable[[], float] = time.monotonic,
     ) -> None:
         self._app, self._bounds, self._clock = app, bounds, clock
-        self._hosts, self._reader = frozenset(hosts), reader
+        self._hosts, self._read_token = frozenset(hosts), read_token
         self._buckets: OrderedDict[str, tuple[float, float]] = OrderedDict()
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
@@ -192,9 +192,9 @@ class Guard:
         limit = self._body_limit(scope)
         if not length.isdecimal() or int(length[:12]) > limit:
             return error_response(413, f"a request body may have at most {limit} bytes")
-        if self._reader is not None and scope["path"] != "/api/health":
+        if self._read_token is not None and scope["path"] != "/api/health":
             credential = _password(headers.get(b"authorization", ""))
-            if not self._reader.is_right(credential):
+            if not self._read_token.is_right(credential):
                 return error_response(401, "the token is needed", {"www-authenticate": "Basic"})
         return None
 

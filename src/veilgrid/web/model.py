@@ -1,4 +1,8 @@
-"""The response types of the HTTP API. Each page renders the structure of its JSON route."""
+"""The response types of the HTTP API. Each page renders the structure of its JSON route.
+
+The field names are JSON keys and therefore fixed: ``pictures`` holds charts, and ``remarks`` holds
+warnings. A *run* is a planned day, and a *round* is the result of a private analytics command.
+"""
 
 from typing import Any
 
@@ -38,7 +42,7 @@ class Process(msgspec.Struct, frozen=True, kw_only=True):
     answers
         Whether it responds, or None if it can be polled only from its own host.
     problem
-        Why it does not answer; empty otherwise.
+        The reason why it does not respond, or empty.
     seen, since
         The times of its last response and of its last state change, or empty.
     state
@@ -139,7 +143,15 @@ class DayByProcesses(msgspec.Struct, frozen=True):
 
 
 class Overview(msgspec.Struct, frozen=True):
-    """Everything in the served folder."""
+    """Everything in the served folder.
+
+    Attributes
+    ----------
+    is_cut
+        Whether the lists are truncated because there are too many subfolders.
+    by_processes
+        The result of ``veilgrid up``, if the folder holds one.
+    """
 
     folder: str
     runs: list[RunEntry]
@@ -190,6 +202,16 @@ class RunView(msgspec.Struct, frozen=True, kw_only=True):
 
     Attributes
     ----------
+    over
+        The line above the headline, with the scenario's name, date and size.
+    scheme_words
+        The description of the scheme.
+    verdicts, checks
+        The checks of the plan (optimality and AC power flow), and those of the settlement.
+    obstacles
+        Explanations of infeasibility, of unserved demand and of violated limits.
+    exposed
+        Which role saw which data.
     summary
         The JSON object of ``veilgrid run --json``.
     settlement

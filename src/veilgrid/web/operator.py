@@ -74,6 +74,8 @@ class Period(msgspec.Struct, frozen=True, kw_only=True):
         The substation's meter minus the sum of the members, or None without such a meter.
     warnings
         Assumptions in the bill, and problems with the readings that remain.
+    is_on_shares
+        Whether the totals were computed on secret shares by MPC parties.
     url
         The path below which ``accounts.html`` and ``accounts.csv`` are served.
     """
@@ -166,13 +168,15 @@ def operator_view(host: HostFiles, processes: Sequence[Process], day: str = "") 
     if day not in (today, *files):
         raise Missing(day)
     last = host.decode(files[day][-1], StoredResult) if day in files else None
-    turn = files[day][-1].parent.name if day and day in files else day
+    run_name = files[day][-1].parent.name if day and day in files else day
     month = {d: _payments(host, paths) for d, paths in files.items() if today[:8] < d <= today}
     payments, periods = _payments(host, files.get(day, ())), host.periods()
     left_out = last.left_out if last else {}
-    hidden = set() if scenario is None else unmetered_buses(scenario)
-    live = next((p.warnings for p in processes if p.node == operator.me.node and p.answers), [])
-    owners = {bus: p.node for p in operator.deployment.process for bus in p.buses}
+    unmetered = set() if scenario is None else unmetered_buses(scenario)
+    live_warnings = next(
+        (p.warnings for p in processes if p.node == operator.me.node and p.answers), []
+    )
+    node_by_site = {bus: p.node for p in operator.deployment.process for bus in p.buses}
     previous_day, next_day = neighbours([*files, today], day)
     statuses = _run_statuses(host, operator)
     return OperatorView(
@@ -186,21 +190,23 @@ def operator_view(host: HostFiles, processes: Sequence[Process], day: str = "") 
         previous_day=previous_day,
         next_day=next_day,
         status=_status(last),
-        replanned_at=f"{turn[11:13]}:{turn[13:]}" if turn[11:] else "",
+        replanned_at=f"{run_name[11:13]}:{run_name[13:]}" if run_name[11:] else "",
         is_planned=bool(payments),
         ac_check=last.ac_check if last else None,
         members=[
             MemberRow(
                 site,
-                owners[site],
+                node_by_site[site],
                 payments.get(site),
                 round(sum(paid.get(site, 0.0) for paid in month.values()), 6),
                 site in left_out,
             )
-            for site in sorted(owners.keys() - hidden, key=_natural_order)
+            for site in sorted(node_by_site.keys() - unmetered, key=_natural_order)
         ],
-        prices=_prices(host, operator, turn),
-        left_out=[Absence(site, why) for site, why in left_out.items() if site not in hidden],
+        prices=_prices(host, operator, run_name),
+        left_out=[
+            Absence(site, reason) for site, reason in left_out.items() if site not in unmetered
+        ],
         missing=_missing(processes),
         days_planned=sum(map(bool, month.values())),
         days_elapsed=now.day if today else 0,
@@ -211,7 +217,9 @@ def operator_view(host: HostFiles, processes: Sequence[Process], day: str = "") 
         next_bill=_next_bill(operator, now.date()),
         unbilled_months=_unbilled([d for d in files if d and d < today[:8]], periods, statuses),
         next_run=host.next_run(),
-        warnings=list(dict.fromkeys([*(last.warnings if last else ()), *live * (day == today)])),
+        warnings=list(
+            dict.fromkeys([*(last.warnings if last else ()), *live_warnings * (day == today)])
+        ),
         problems=host.problems,
     )
 
@@ -222,7 +230,10 @@ def _natural_order(name: str) -> str:
 
 
 def _network(host: HostFiles, operator: Settings) -> Scenario | None:
-    """Return a scenario with the community's buses and currency, if this host has one."""
+    """Return a scenario with the community's buses and currency, if this host has one.
+
+    If the deployment publishes only public parameters, the operator has no scenario of its own.
+    """
     if (host.folder / "public").is_dir():
         return host.attempt(host.folder / "public", open_scenario)
     holders = host.with_role("site") if operator.deployment.register else [operator]

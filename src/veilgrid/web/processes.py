@@ -56,7 +56,7 @@ class _Watched:
     address
         Its status address, or empty if it can be polled only from its own host.
     seen_s, since_s : seconds since 1970
-        When it answered last, and since when it is in its present state; 0 if it never answered.
+        The times of its last response and of its last state change; 0 if it never responded.
     missing_s
         The time since which it has been waiting for each peer.
     """

@@ -1,4 +1,8 @@
-"""Tell a member what the others can see of it. This summarises docs/privacy.md."""
+"""Describe which of a member's data the other participants can see; see docs/privacy.md.
+
+The sealed scheme computes on secret shares (MPC). The masked scheme only obfuscates the problems
+that it sends to third-party solvers, which are called workers.
+"""
 
 from collections import Counter
 from collections.abc import Sequence
@@ -37,7 +41,7 @@ _LIVE_OBSERVER = Observer(
 def visibility(
     deployment: DeploymentFile, billed: Sequence[BillingTerms], *, is_operator_host: bool
 ) -> Visibility:
-    """Describe a deployment for a member that has been billed under some terms."""
+    """Describe a member's privacy, given the deployment and the terms of the member's bills."""
     warnings = []
     if is_operator_host:
         warnings.append("This site runs on the operator's host, so the operator has all its data.")
@@ -58,10 +62,10 @@ def visibility(
     hosts = Counter(party.host for party in parties)
     count = len(parties)
     degree = (count - 1) // 2 if deployment.degree is None else deployment.degree
-    if (together := max(hosts.values(), default=0)) > degree:
+    if (colocated_count := max(hosts.values(), default=0)) > degree:
         warnings.append(
-            f"{together} of the {count} computing parties have the same host address. Whoever "
-            "controls that host can reconstruct your data."
+            f"{colocated_count} of the {count} computing parties have the same host address. "
+            "Whoever controls that host can reconstruct your data."
         )
     observers = _sealed_observers(count, degree)
     if deployment.service_offset:

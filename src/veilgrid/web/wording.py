@@ -52,7 +52,7 @@ def change(next_kw: float, kind: str, time: str) -> str:
 
 
 def amount(value: float, unit: str = "", digits: int = 2) -> str:
-    """Write a number with a true minus sign, and keep its unit on the same line."""
+    """Format a number with a true minus sign, and keep its unit on the same line."""
     text = f"{value:z,.{digits}f}".replace("-", "\N{MINUS SIGN}")
     return f"{text}\N{NO-BREAK SPACE}{unit}" if unit else text
 
@@ -65,7 +65,7 @@ FILTERS: Final[dict[str, Callable[..., Any]]] = {
     "kind_name": lambda kind: _phrases(kind)[0],
     "mode_text": lambda mode: _MODES.get(mode, mode),
     "month_text": lambda month: f"{date.fromisoformat(month[:7] + '-01'):%B %Y}",
-    "steps": steps,
+    "step_paths": steps,
     "uncapitalised": lambda text: text[:1].lower() + text[1:],
     "total_names": lambda kind: _TOTALS.get(kind, ("Production", "Consumption")),
 }

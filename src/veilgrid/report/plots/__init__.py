@@ -1,1 +1,1 @@
-"""Charts of the HTML report."""
+"""The charts of the HTML report."""

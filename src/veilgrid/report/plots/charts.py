@@ -49,7 +49,7 @@ HALF_A_CENT = 0.005
 
 
 def dispatch(view: View) -> Picture | None:
-    """Draw injections by kind above zero, consumption below, against the load; and the exchange."""
+    """Plot generation and consumption by kind of device, the load, and the grid exchange."""
     if not view.has_plan:
         return None
     power = view.units.power
@@ -67,7 +67,7 @@ def dispatch(view: View) -> Picture | None:
                 data.append(_area(view, group, name, colour, values))
     data.append(step_line(view, total, "load", "@ink", hovertemplate=_power(view.units, "load")))
     data.extend(_exchange_lines(view, exchange))
-    figure = layout(
+    chart_layout = layout(
         xaxis=time_axis(view, anchor="y2", domain=[0, 1]),
         yaxis=axis(f"power ({power})", domain=[0.38, 1], zeroline=True),
         yaxis2=axis(f"exchange ({power})", domain=[0, 0.27], zeroline=True, anchor="x"),
@@ -76,11 +76,11 @@ def dispatch(view: View) -> Picture | None:
         name="dispatch",
         title=_dispatch_message(view, exchange, above),
         caption=(
-            "Above zero what feeds the feeder, stacked; below zero what draws from it besides the "
-            "load (line). Lower panel: exchange with the grid above, import positive, as planned "
+            "Injections are stacked above zero, and consumption other than the fixed load (line) "
+            "below. Lower panel: exchange with the upstream grid, import positive, as planned "
             "(solid) and without coordination (dotted)."
         ),
-        figure={"data": data, "layout": figure},
+        figure={"data": data, "layout": chart_layout},
         height=520,
     )
 
@@ -91,21 +91,21 @@ def _power(units: Units, name: str) -> str:
 
 
 def _area(view: View, group: str, name: str, colour: str, values: Floats) -> dict[str, Any]:
-    strength = "" if group == "above" else "/0.55"
+    opacity = "" if group == "above" else "/0.55"
     return step_line(
         view,
         values,
         name,
         f"@{colour}",
         stackgroup=group,
-        fillcolor=f"@{colour}{strength}",
+        fillcolor=f"@{colour}{opacity}",
         hovertemplate=_power(view.units, name),
         line={"width": 0},
     )
 
 
 def _stacks(view: View) -> tuple[list[tuple[str, str, Floats]], list[tuple[str, str, Floats]]]:
-    """Sum injections by kind and sign: (name, colour, (interval,)), in the chart's units."""
+    """Return the positive and the negative injections by kind, as (name, colour, series)."""
     devices = view.tables.devices
     count = view.day.interval_count
     above: list[tuple[str, str, Floats]] = []
@@ -115,24 +115,27 @@ def _stacks(view: View) -> tuple[list[tuple[str, str, Floats]], list[tuple[str, 
             numbers(devices.loc[devices["kind"] == kind, "p_mw"]).reshape(-1, count)
             * view.units.factor
         )
-        into, out = np.maximum(of_kind, 0.0).sum(axis=0), np.minimum(of_kind, 0.0).sum(axis=0)
+        injected, consumed = (
+            np.maximum(of_kind, 0.0).sum(axis=0),
+            np.minimum(of_kind, 0.0).sum(axis=0),
+        )
         is_battery = kind == "battery"
-        above.append((f"{name} discharge" if is_battery else name, kind, into))
-        below.append((f"{name} charge" if is_battery else name, kind, out))
+        above.append((f"{name} discharge" if is_battery else name, kind, injected))
+        below.append((f"{name} charge" if is_battery else name, kind, consumed))
     return above, below
 
 
 def _exchange_lines(view: View, exchange: Floats) -> list[dict[str, Any]]:
     lines = []
-    before = numbers(view.tables.substation["exchange_uncontrolled_mw"]) * view.units.factor
+    uncoordinated = numbers(view.tables.substation["exchange_uncontrolled_mw"]) * view.units.factor
     for values, name, colour, dash in (
-        (before, "exchange without coordination", "@uncontrolled", "dot"),
+        (uncoordinated, "exchange without coordination", "@uncontrolled", "dot"),
         (exchange, "exchange planned", "@plan", "solid"),
     ):
         if np.isfinite(values).any():
-            more = {"yaxis": "y2", "showlegend": False, "line": {"dash": dash}}
+            options = {"yaxis": "y2", "showlegend": False, "line": {"dash": dash}}
             hover = _power(view.units, name)
-            lines.append(step_line(view, values, name, colour, hovertemplate=hover, **more))
+            lines.append(step_line(view, values, name, colour, hovertemplate=hover, **options))
     return lines
 
 
@@ -151,13 +154,13 @@ def _dispatch_message(view: View, exchange: Floats, above: list[tuple[str, str, 
             if generated > NEGLIGIBLE
             else "The"
         )
-        + f" grid above feeds in {bought:,.1f} {units.energy}; "
+        + f" upstream grid supplies {bought:,.1f} {units.energy}; "
         f"import peaks at {exchange[peak]:.2f} {units.power} at {view.clock(peak)}"
     )
 
 
 def _peak(values: Floats) -> int:
-    """Return where the longest stretch of the highest value begins."""
+    """Return the first index of the longest plateau at the maximum."""
     is_high = values >= values.max() - 1e-4 * abs(values.max())
     edges = np.flatnonzero(np.diff(np.concatenate([[False], is_high, [False]]).astype(int)))
     begins, ends = edges[::2], edges[1::2]
@@ -166,21 +169,21 @@ def _peak(values: Floats) -> int:
 
 def site_schedule(view: View, schedule: pd.DataFrame) -> Picture:
     """Plot the power of each device of a site, and the site's load."""
-    ending = f"_{SITE.power.lower()}"
-    columns = [name for name in schedule if str(name).endswith(ending)]
+    suffix = f"_{SITE.power.lower()}"
+    columns = [name for name in schedule if str(name).endswith(suffix)]
     data = []
-    for place, column in enumerate(columns):
-        name = safe(str(column).removesuffix(ending).replace("_", " "))
-        colour = "@ink" if name == "load" else f"@line{place % 6}"
+    for position, column in enumerate(columns):
+        name = safe(str(column).removesuffix(suffix).replace("_", " "))
+        colour = "@ink" if name == "load" else f"@line{position % 6}"
         values = numbers(schedule[column])
         data.append(step_line(view, values, name, colour, hovertemplate=_power(SITE, name)))
-    figure = layout(xaxis=time_axis(view), yaxis=axis(f"power ({SITE.power})", zeroline=True))
+    chart_layout = layout(xaxis=time_axis(view), yaxis=axis(f"power ({SITE.power})", zeroline=True))
     return Picture(
         name="schedule",
-        title="What it does, hour by hour",
+        title="Power of each device over time",
         caption="Devices above zero feed in, below zero they draw. Net demand is what the site "
         "takes from the network.",
-        figure={"data": data, "layout": figure},
+        figure={"data": data, "layout": chart_layout},
         height=400,
     )
 
@@ -194,27 +197,27 @@ def prices(view: View) -> Picture | None:
     order = reading_order(view.day.network.tree)
     names = [view.day.network.buses[bus].name for bus in order]
     unit = view.price_unit
-    figure = layout(
+    chart_layout = layout(
         hovermode="closest",
         showlegend=False,
         xaxis=time_axis(view, anchor="y2"),
         yaxis=rows_axis("bus, along the feeder", names, domain=[0.4, 1]),
         yaxis2=axis(unit, domain=[0, 0.32]),
     )
-    chosen = thinned(view)
+    intervals = thinned(view)
     caption = (
-        f"What one more {view.units.energy} at a bus costs; buses stand in their order along the "
-        "feeder. Lower panel: tariff for buying (solid) and for selling (dashed), and the span of "
+        f"Locational marginal price per {view.units.energy}, with the buses in order along the "
+        "feeder. Lower panel: tariff for buying (solid) and for selling (dashed), and the range of "
         "the prices of all buses (blue)."
     )
-    if len(chosen) < view.day.interval_count:
-        caption += f" The map shows {len(chosen)} of the intervals."
-    data = [_price_map(view, values[order], names, chosen, unit), *_tariff(view, values, unit)]
+    if len(intervals) < view.day.interval_count:
+        caption += f" The map shows {len(intervals)} of the intervals."
+    data = [_price_map(view, values[order], names, intervals, unit), *_tariff(view, values, unit)]
     return Picture(
         name="prices",
         title=_price_message(view, values),
         caption=caption,
-        figure={"data": data, "layout": figure},
+        figure={"data": data, "layout": chart_layout},
         height=580,
     )
 
@@ -222,8 +225,8 @@ def prices(view: View) -> Picture | None:
 def _price_map(
     view: View, values: Floats, names: Sequence[str], chosen: list[int], unit: str
 ) -> dict[str, Any]:
-    """Map prices (bus, interval), buses in the order of ``names``."""
-    heat = {
+    """Return a heat map of prices (bus, interval), with the buses in the order of ``names``."""
+    heatmap = {
         "type": "heatmap",
         "x": [view.times[interval] for interval in (*chosen, len(view.times) - 1)],
         "y": [safe(name) for name in names],
@@ -235,12 +238,12 @@ def _price_map(
     }
     low, high = float(np.nanmin(values)), float(np.nanmax(values))
     if high - low < 1e-6 * (1.0 + abs(high)):
-        heat |= {"zmin": low - 1.0, "zmax": low + 1.0}
-    return heat
+        heatmap |= {"zmin": low - 1.0, "zmax": low + 1.0}
+    return heatmap
 
 
 def _tariff(view: View, values: Floats, unit: str) -> list[dict[str, Any]]:
-    """Draw the tariff over the span of all buses' prices."""
+    """Return traces of the tariff and of the range of all buses' prices."""
     low, high = extremes(values)
     edge = {"yaxis": "y2", "line": {"width": 0.5}, "hoverinfo": "skip"}
     lines = [
@@ -288,8 +291,8 @@ def convergence(view: View) -> Picture | None:
     names = ("primal (pu)", f"dual ({currency}/pu)")
     is_sealed = uses_mpc(view.scheme)
     if is_sealed:  # Residuals stay secret; only the step length and the duality gap are revealed.
-        names = ("last movement", f"gap ({currency})")
-    figure = layout(
+        names = ("step length", f"gap ({currency})")
+    chart_layout = layout(
         showlegend=False,
         xaxis=axis("iteration", anchor="y3", rangemode="tozero", dtick=1 if count <= 12 else None),
     )
@@ -300,11 +303,11 @@ def convergence(view: View) -> Picture | None:
         ("cost", f"cost ({currency})", "@ink", "3", [0, 0.28]),
     ):
         values = numbers(table[column])
-        more: dict[str, Any] = {}
+        axis_options: dict[str, Any] = {}
         if column != "cost":
             values = np.where(values > 0.0, values, np.nan)
-            more = {"type": "log", "exponentformat": "power", "dtick": _decades(values)}
-        figure[f"yaxis{number}"] = axis(title, domain=domain, **more)
+            axis_options = {"type": "log", "exponentformat": "power", "dtick": _decades(values)}
+        chart_layout[f"yaxis{number}"] = axis(title, domain=domain, **axis_options)
         data.append(
             {
                 "type": "scatter",
@@ -320,13 +323,13 @@ def convergence(view: View) -> Picture | None:
     title = f"{count} iterations"
     last = numbers(table["primal_residual"])[-1]
     caption = (
-        "Primal and dual residual tell how far sites still disagree; cost is that of the "
-        "balanced plan."
+        "The primal and dual residuals measure how far ADMM is from convergence. The cost is "
+        "that of the balanced plan."
     )
     if is_sealed:
         caption = (
-            "What opens to all of each iteration: how far all sites together moved, weighted, what "
-            "separates the plan's cost from the bound as claimed, and the cost."
+            "The public outputs of each iteration: the weighted step length of all sites together, "
+            "the duality gap from the sites' reported bounds, and the cost."
         )
     elif math.isfinite(last):
         title += f", ending with a primal residual of {last:.1e} pu"
@@ -334,25 +337,25 @@ def convergence(view: View) -> Picture | None:
         name="convergence",
         title=title,
         caption=caption,
-        figure={"data": data, "layout": figure},
+        figure={"data": data, "layout": chart_layout},
         height=600,
     )
 
 
 def _decades(values: Floats) -> int | None:
     """Return the number of decades between axis labels that keeps them apart."""
-    known = values[np.isfinite(values)]
-    if len(known) < 2:
+    finite = values[np.isfinite(values)]
+    if len(finite) < 2:
         return 1
-    return max(1, math.ceil(math.log10(float(known.max() / known.min()) + 1.0) / 4))
+    return max(1, math.ceil(math.log10(float(finite.max() / finite.min()) + 1.0) / 4))
 
 
 def savings(view: View) -> Picture | None:
     """Plot each site's saving against planning alone, sorted, without an empty substation bus."""
     table = view.tables.settlement
-    bare = bare_substation(view.day)
+    empty_substation = bare_substation(view.day)
     active = table[(table[["payment", "cost", "cost_alone"]].abs() > NEGLIGIBLE_MONEY).any(axis=1)]
-    active = active[active["site"] != bare]
+    active = active[active["site"] != empty_substation]
     if len(active) == 0:
         return None
     active = active.sort_values("saving", ascending=False, kind="stable")
@@ -360,7 +363,7 @@ def savings(view: View) -> Picture | None:
     if np.abs(saving).max() < HALF_A_CENT:
         return None
     currency = safe(view.day.currency)
-    figure = layout(
+    chart_layout = layout(
         hovermode="closest",
         xaxis=names_axis("site, sorted", active["site"].tolist(), tickangle=-45),
         yaxis=axis(f"saving against alone ({currency})", zeroline=True),
@@ -387,12 +390,12 @@ def savings(view: View) -> Picture | None:
         title=f"{gaining} of {len(active)} sites pay less than alone, {losing}",
         caption="Saving = cost alone minus cost together, payments included. Buses without load "
         "and devices are left out.",
-        figure={"data": data, "layout": figure},
+        figure={"data": data, "layout": chart_layout},
     )
 
 
 def batteries(view: View) -> Picture | None:
-    """Draw states of charge: lines of few batteries, a map of many; and the total."""
+    """Plot the states of charge, as a heat map if there are many, and the total stored energy."""
     stores = [store for site in view.day.sites for store in batteries_of(site)]
     table, count = view.tables.devices, view.day.interval_count
     names = [store.device for store in stores]
@@ -401,23 +404,25 @@ def batteries(view: View) -> Picture | None:
         return None
     factor = view.units.factor
     scale = view.day.network.base_mva * factor
-    first = np.array([[store.initial * scale] for store in stores])
-    energy = np.hstack([first, numbers(battery_rows["energy_mwh"]).reshape(-1, count) * factor])
-    sizes = np.array([store.capacity * scale for store in stores])
-    share = 100.0 * energy / sizes[:, np.newaxis]
+    initial_energy = np.array([[store.initial * scale] for store in stores])
+    energy = np.hstack(
+        [initial_energy, numbers(battery_rows["energy_mwh"]).reshape(-1, count) * factor]
+    )
+    capacities = np.array([store.capacity * scale for store in stores])
+    soc_percent = 100.0 * energy / capacities[:, np.newaxis]
     total, unit = energy.sum(axis=0), view.units.energy
     data = [_line(view, total, "stored in all batteries", "@ink", "y2") | {"showlegend": False}]
     if len(names) <= BATTERY_LINES_MAX:
-        data += _battery_lines(view, names, share)
+        data += _battery_lines(view, names, soc_percent)
         upper = axis("state of charge (%)", range=[-3, 103], domain=[0.42, 1])
     else:
-        data.append(_battery_map(view, names, share))
+        data.append(_battery_map(view, names, soc_percent))
         upper = rows_axis("battery", names, domain=[0.42, 1])
-    figure = layout(
+    chart_layout = layout(
         xaxis=time_axis(view, anchor="y2"),
         yaxis=upper,
         yaxis2=axis(f"stored ({unit})", domain=[0, 0.3], rangemode="tozero"),
-        shapes=[level(float(sizes.sum()), "y2")],
+        shapes=[level(float(capacities.sum()), "y2")],
         hovermode="closest",
     )
     plural = "ies hold" if len(names) > 1 else "y holds"
@@ -428,14 +433,14 @@ def batteries(view: View) -> Picture | None:
     return Picture(
         name="batteries",
         title=f"{len(names)} batter{plural} {span}",
-        caption=f"Dashed: all batteries full ({sizes.sum():.2f} {unit}).",
-        figure={"data": data, "layout": figure},
+        caption=f"Dashed: all batteries full ({capacities.sum():.2f} {unit}).",
+        figure={"data": data, "layout": chart_layout},
         height=460 if len(names) <= BATTERY_LINES_MAX else 540,
     )
 
 
 def _line(view: View, values: Floats, name: str, colour: str, yaxis: str) -> dict[str, Any]:
-    """Draw a straight line through the states at the ends of intervals."""
+    """Return a trace that joins the values at the interval boundaries by straight lines."""
     return {
         "type": "scatter",
         "mode": "lines",
@@ -457,13 +462,13 @@ def _battery_lines(view: View, names: list[str], share: Floats) -> list[dict[str
 
 
 def _battery_map(view: View, names: list[str], share: Floats) -> dict[str, Any]:
-    room = max(2, CELLS_MAX // len(names))
+    columns_max = max(2, CELLS_MAX // len(names))
     last = share.shape[1] - 1
-    chosen = np.unique(np.linspace(0, last, min(room, last + 1)).round().astype(int))
+    columns = np.unique(np.linspace(0, last, min(columns_max, last + 1)).round().astype(int))
     return {
         "type": "heatmap",
-        "x": [view.times[place] for place in chosen],
-        "z": packed(share[:, chosen]),
+        "x": [view.times[column] for column in columns],
+        "z": packed(share[:, columns]),
         "zmin": 0,
         "zmax": 100,
         "colorscale": "Viridis",
@@ -475,49 +480,49 @@ def _battery_map(view: View, names: list[str], share: Floats) -> dict[str, Any]:
 
 
 def loading(view: View) -> Picture | None:
-    """Draw the most loaded branches that have a rating."""
+    """Plot the most loaded branches that have a rating."""
     rated = view.tables.branches.dropna(subset=["loading"])
     if len(rated) == 0:
         return None
     values = pd.DataFrame({"to_bus": rated["to_bus"], "loading": numbers(rated["loading"]) * 100.0})
     worst = rated.loc[values.groupby("to_bus", sort=False)["loading"].idxmax()]
     worst = worst.sort_values("loading", ascending=False, kind="stable")
-    shown = worst.head(BRANCHES_MAX)
-    percent = numbers(shown["loading"]) * 100.0
-    places = list(range(len(shown)))
-    labels = [f"→ {bus}" for bus in shown["to_bus"]]
-    whole = [
+    plotted = worst.head(BRANCHES_MAX)
+    percent = numbers(plotted["loading"]) * 100.0
+    positions = list(range(len(plotted)))
+    labels = [f"→ {bus}" for bus in plotted["to_bus"]]
+    hover_data = [
         [safe(a), safe(b), view.clock(int(interval))]
         for a, b, interval in zip(
-            shown["from_bus"], shown["to_bus"], shown["interval"], strict=True
+            plotted["from_bus"], plotted["to_bus"], plotted["interval"], strict=True
         )
     ]
     top = max(105.0, float(percent.max()) * 1.05)
     data = {
         "type": "bar",
-        "x": places,
+        "x": positions,
         "y": plain(percent),
-        "customdata": whole,
+        "customdata": hover_data,
         "marker": {"color": ["@plan" if value <= 100.0 + 1e-4 else "@loss" for value in percent]},
         "hovertemplate": "%{customdata[0]} → %{customdata[1]}<br>%{y:.1f} % at %{customdata[2]}"
         "<extra></extra>",
     }
-    figure = layout(
+    chart_layout = layout(
         hovermode="closest",
         xaxis=names_axis("branch, sorted", labels, tickangle=-45),
         yaxis=axis("highest loading (% of rating)", range=[0, top]),
         shapes=[level(100.0)],
     )
-    first = shown.iloc[0]
+    first = plotted.iloc[0]
     where = f"{first['from_bus']} → {first['to_bus']} at {view.clock(int(first['interval']))}"
     verdict = "Every rating is kept" if percent[0] <= 100.0 + 1e-4 else "A rating is exceeded"
-    more = len(worst) - len(shown)
+    omitted_count = len(worst) - len(plotted)
     caption = "The highest planned loading of each branch."
-    if more:
-        caption += f" {more} branches with less are not shown."
+    if omitted_count:
+        caption += f" {omitted_count} less loaded branches are not shown."
     return Picture(
         name="loading",
         title=f"{verdict}: the highest loading is {percent[0]:.0f} %, {where}",
         caption=caption,
-        figure={"data": [data], "layout": figure},
+        figure={"data": [data], "layout": chart_layout},
     )

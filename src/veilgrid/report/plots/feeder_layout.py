@@ -1,8 +1,8 @@
 """The feeder diagram: a tree layout in which no buses or labels overlap.
 
-Each bus is placed at its depth (hops from the substation). The longest path through each subtree
-forms a straight row. The paths that branch off it are packed above and below, the farthest from the
-substation first, each into the nearest row that is free over its whole length
+Each bus is placed at its depth (the number of branches to the substation). The longest path through
+each subtree forms a straight row. The laterals that branch off it are packed above and below, the
+farthest from the substation first, each into the nearest row that is free over its whole length
 [after Reingold and Tilford 1981].
 """
 
@@ -90,12 +90,12 @@ def place(tree: Tree) -> tuple[Integers, Integers]:
     children: list[list[int]] = [[] for _ in range(len(tree))]
     for bus in tree.order[1:]:
         children[int(tree.parent[bus])].append(int(bus))
-    reach = tree.depth.copy()
+    subtree_depth = tree.depth.copy()
     for bus in tree.order[::-1]:
         for child in children[int(bus)]:
-            reach[bus] = max(reach[bus], reach[child])
+            subtree_depth[bus] = max(subtree_depth[bus], subtree_depth[child])
     for siblings in children:
-        siblings.sort(key=lambda child: (-int(reach[child]), child))
+        siblings.sort(key=lambda child: (-int(subtree_depth[child]), child))
     shapes: dict[int, _Shape] = {}
     for bus in tree.order[::-1]:
         parent = int(tree.parent[bus])
@@ -110,14 +110,14 @@ def _shape(
     first: int, children: list[list[int]], depth: Integers, shapes: dict[int, _Shape]
 ) -> _Shape:
     """Lay out the subtree of ``first``, with its longest path straight and the others around it."""
-    way = [first]
-    while children[way[-1]]:
-        way.append(children[way[-1]][0])
+    main_path = [first]
+    while children[main_path[-1]]:
+        main_path.append(children[main_path[-1]][0])
     shape = _Shape()
-    for bus in way:
+    for bus in main_path:
         shape.rows[bus] = 0
         shape.cover(int(depth[bus]), 0)
-    for bus in reversed(way):
+    for bus in reversed(main_path):
         for child in reversed(children[bus][1:]):
             lateral = shapes.pop(child)
             above, below = shape.room_above(lateral), shape.room_below(lateral)
@@ -131,51 +131,53 @@ def electrical_distance(tree: Tree) -> Floats:
 
 
 def reading_order(tree: Tree) -> Integers:
-    """Order buses so that neighbours on the feeder stand together, (bus,): depth first."""
+    """Return the buses in depth-first order, (bus,), which keeps neighbours together."""
     children: list[list[int]] = [[] for _ in range(len(tree))]
     for bus in tree.order[1:]:
         children[int(tree.parent[bus])].append(int(bus))
     order: list[int] = []
-    waiting = [tree.root]
-    while waiting:
-        bus = waiting.pop()
+    stack = [tree.root]
+    while stack:
+        bus = stack.pop()
         order.append(bus)
-        waiting.extend(reversed(children[bus]))
+        stack.extend(reversed(children[bus]))
     return np.array(order, dtype=np.int64)
 
 
 def feeder(view: View) -> Picture | None:
-    """Draw the feeder as a tree coloured by voltage, with a slider over intervals."""
-    plan, before = view.by_bus("voltage_pu"), view.by_bus("voltage_uncontrolled_pu")
-    shown = plan if plan is not None else before
-    if shown is None:
+    """Plot the feeder as a tree coloured by voltage, with a slider over intervals."""
+    plan, uncoordinated = view.by_bus("voltage_pu"), view.by_bus("voltage_uncontrolled_pu")
+    voltages = plan if plan is not None else uncoordinated
+    if voltages is None:
         return None
     network = view.day.network
     tree = network.tree
     depth, row = place(tree)
-    worst = _worst(shown, network)
-    chosen = thinned(view, (worst[1],))
+    worst = _worst(voltages, network)
+    intervals = thinned(view, (worst[1],))
     height = int(np.clip(150 + 30 * (row.max() - row.min() + 1), 300, 900))
     demand = view.by_bus("net_demand_mw")
-    marks = _marks(view, shown[:, worst[1]], depth, row, _colour_range(network, plan, before))
-    marks["marker"]["size"] = _sizes(tree, row, height)
+    markers = _marks(
+        view, voltages[:, worst[1]], depth, row, _colour_range(network, plan, uncoordinated)
+    )
+    markers["marker"]["size"] = _sizes(tree, row, height)
     figure = {
-        "data": [_lines(tree, depth, row), marks],
+        "data": [_lines(tree, depth, row), markers],
         "layout": _paper(depth, row),
         "feeder": {
             "names": view.names,
-            "times": [view.clock(interval) for interval in chosen],
-            "first": chosen.index(worst[1]),
-            "plan": None if plan is None else packed(plan[:, chosen]),
-            "before": None if before is None else packed(before[:, chosen]),
-            "demand": None if demand is None else packed(demand[:, chosen]),
+            "times": [view.clock(interval) for interval in intervals],
+            "first": intervals.index(worst[1]),
+            "plan": None if plan is None else packed(plan[:, intervals]),
+            "before": None if uncoordinated is None else packed(uncoordinated[:, intervals]),
+            "demand": None if demand is None else packed(demand[:, intervals]),
             "distance": plain(electrical_distance(tree), 3),
             "unit": SITE.power,
             "factor": SITE.factor,
             "root": tree.root,
             "low": _plain_limits(network, 0),
             "high": _plain_limits(network, 1),
-            "size": marks["marker"]["size"],
+            "size": markers["marker"]["size"],
         },
     }
     caption = "Blue is low, red is high. The square is the substation. "
@@ -188,8 +190,8 @@ def feeder(view: View) -> Picture | None:
         caption += f"A ring marks a bus outside {', '.join(labels) or 'its own limits'}. "
     return Picture(
         name="feeder",
-        title=_message(view, shown, worst, plan is not None),
-        caption=caption + "Point at a bus for its figures.",
+        title=_message(view, voltages, worst, plan is not None),
+        caption=caption + "Point at a bus for its values.",
         figure=figure,
         height=height,
     )
@@ -228,26 +230,26 @@ def _sizes(tree: Tree, row: Integers, height: int) -> list[float]:
 def _colour_range(
     network: Network, plan: Floats | None, before: Floats | None
 ) -> tuple[float, float]:
-    """Span the colours between the limits, else as far from nominal as any voltage is."""
+    """Return the colour scale's range: the voltage limits, or else the largest deviation."""
     nominal = network.slack_voltage_pu
-    known = [values for values in (plan, before) if values is not None]
-    reach = max(0.005, *(float(np.nanmax(np.abs(values - nominal))) for values in known))
+    available = [values for values in (plan, before) if values is not None]
+    deviation = max(0.005, *(float(np.nanmax(np.abs(values - nominal))) for values in available))
     low, high = common_limits(network)
-    bottom = nominal - reach if low is None else low
-    top = nominal + reach if high is None else high
-    return (bottom, top) if bottom < top else (bottom - reach, bottom + reach)
+    bottom = nominal - deviation if low is None else low
+    top = nominal + deviation if high is None else high
+    return (bottom, top) if bottom < top else (bottom - deviation, bottom + deviation)
 
 
 def _worst(values: Floats, network: Network) -> tuple[int, int]:
     """Find the bus and interval nearest to or beyond a limit, else farthest from nominal."""
     low, high = network.voltage_limits_pu
-    strain = _excess(values, network)
+    severity = _excess(values, network)
     if low is None and high is None:
-        strain = np.abs(values - network.slack_voltage_pu)
-    strain = np.where(np.isfinite(values), strain, -np.inf)
+        severity = np.abs(values - network.slack_voltage_pu)
+    severity = np.where(np.isfinite(values), severity, -np.inf)
     if len(values) > 1:
-        strain[network.tree.root] = -np.inf
-    bus, interval = np.unravel_index(int(strain.argmax()), strain.shape)
+        severity[network.tree.root] = -np.inf
+    bus, interval = np.unravel_index(int(severity.argmax()), severity.shape)
     return int(bus), int(interval)
 
 
@@ -256,8 +258,8 @@ def common_limits(network: Network) -> tuple[float | None, float | None]:
     others = np.arange(len(network.buses)) != network.tree.root
     shared: list[float | None] = []
     for limits in network.voltage_limits_pu:
-        own = np.unique(limits[others]) if limits is not None else np.zeros(0)
-        shared.append(float(own[0]) if len(own) == 1 else None)
+        distinct = np.unique(limits[others]) if limits is not None else np.zeros(0)
+        shared.append(float(distinct[0]) if len(distinct) == 1 else None)
     return shared[0], shared[1]
 
 
@@ -282,7 +284,7 @@ def _plain_limits(network: Network, side: int) -> list[float | None] | None:
 
 
 def _lines(tree: Tree, depth: Integers, row: Integers) -> dict[str, Any]:
-    """Draw branches as one broken line."""
+    """Return the branches as one trace with gaps."""
     x: list[float | None] = []
     y: list[float | None] = []
     for bus in tree.order[1:]:
@@ -302,9 +304,9 @@ def _lines(tree: Tree, depth: Integers, row: Integers) -> dict[str, Any]:
 def _marks(
     view: View, first: Floats, depth: Integers, row: Integers, span: tuple[float, float]
 ) -> dict[str, Any]:
-    """Draw buses as markers in the colour of their voltage."""
+    """Return the buses as a trace of markers that are coloured by voltage."""
     count, root = len(view.names), view.day.network.tree.root
-    marks: dict[str, Any] = {
+    markers: dict[str, Any] = {
         "type": "scatter",
         "mode": "markers",
         "x": depth.tolist(),
@@ -324,9 +326,9 @@ def _marks(
     }
     if count <= NAMED_MAX:
         names = [short(bus.name) for bus in view.day.network.buses]
-        marks |= {"mode": "markers+text", "text": names, "textposition": "top center"}
-        marks |= {"textfont": {"size": 11}}
-    return marks
+        markers |= {"mode": "markers+text", "text": names, "textposition": "top center"}
+        markers |= {"textfont": {"size": 11}}
+    return markers
 
 
 def _message(view: View, values: Floats, worst: tuple[int, int], is_plan: bool) -> str:
@@ -343,17 +345,19 @@ def _message(view: View, values: Floats, worst: tuple[int, int], is_plan: bool) 
 
 
 def voltage_band(view: View) -> Picture | None:
-    """Draw the lowest and highest voltage of all buses over time, before and after."""
-    plan, before = view.by_bus("voltage_pu"), view.by_bus("voltage_uncontrolled_pu")
-    if plan is None and before is None:
+    """Plot the range of all bus voltages over time, with and without coordination."""
+    plan, uncoordinated = view.by_bus("voltage_pu"), view.by_bus("voltage_uncontrolled_pu")
+    if plan is None and uncoordinated is None:
         return None
     others = np.arange(len(view.names)) != view.day.network.tree.root
     if not others.any():
         others[:] = True
     data: list[dict[str, Any]] = []
-    reach = max(float(np.nanmax(v) - np.nanmin(v)) for v in (plan, before) if v is not None)
+    voltage_range = max(
+        float(np.nanmax(v) - np.nanmin(v)) for v in (plan, uncoordinated) if v is not None
+    )
     for values, name, colour, dash in (
-        (before, "without coordination", "uncontrolled", "dot"),
+        (uncoordinated, "without coordination", "uncontrolled", "dot"),
         (plan, "plan", "plan", "solid"),
     ):
         if values is None:
@@ -366,35 +370,35 @@ def voltage_band(view: View) -> Picture | None:
         fill = {"fill": "tonexty", "fillcolor": "@plan/0.22"} if colour == "plan" else {}
         data.append(step_line(view, high, name, f"@{colour}", **fill, **group))
     network = view.day.network
-    shapes, notes = [], []
+    shapes, annotations = [], []
     for limit, label, anchor in (
         (common_limits(network)[1], "upper limit", "bottom"),
         (common_limits(network)[0], "lower limit", "top"),
     ):
         if limit is not None:
             shapes.append(level(limit))
-            notes.append(_note(f"{label} {limit:g} pu", limit, anchor))
-    title = _band_message(plan, before, network, others)
+            annotations.append(_note(f"{label} {limit:g} pu", limit, anchor))
+    title = _band_message(plan, uncoordinated, network, others)
     caption = "Lowest and highest voltage of all buses but the substation, from an AC power flow."
     if not _has_limits(network):
         caption += " This scenario sets no voltage limits."
-    figure = layout(
+    chart_layout = layout(
         xaxis=time_axis(view),
-        yaxis=axis("voltage (pu)", tickformat=".3f" if reach > 0.01 else ".4f"),
+        yaxis=axis("voltage (pu)", tickformat=".3f" if voltage_range > 0.01 else ".4f"),
         shapes=shapes,
-        annotations=notes,
+        annotations=annotations,
     )
     return Picture(
         name="voltage",
         title=title,
         caption=caption,
-        figure={"data": data, "layout": figure},
+        figure={"data": data, "layout": chart_layout},
         height=380,
     )
 
 
 def _note(text: str, value: float, anchor: str) -> dict[str, Any]:
-    """Add a label at the right end of a horizontal line."""
+    """Return a label for the right end of a horizontal line."""
     return {
         "text": text,
         "xref": "paper",
@@ -418,13 +422,13 @@ def _band_message(
         return bool((_excess(values, network)[others] > 1e-6).any())
 
     if plan is None or before is None:
-        known = plan if plan is not None else before
+        voltages = plan if plan is not None else before
         label = "Planned voltages" if plan is not None else "Voltages without coordination"
-        return f"{label} range from {span(known)}" if known is not None else ""
+        return f"{label} range from {span(voltages)}" if voltages is not None else ""
     if not _has_limits(network):
         return f"Planned voltages range from {span(plan)}; without coordination {span(before)}"
     if outside(plan):
-        return f"The plan leaves the voltage limits: {span(plan)}"
+        return f"The plan violates the voltage limits: {span(plan)}"
     if outside(before):
         return f"The plan keeps the limits ({span(plan)}); without coordination {span(before)}"
     return f"Voltages keep the limits, planned ({span(plan)}) and without coordination"

@@ -26,16 +26,18 @@ def plan_figure(day: Day, tables: Mapping[str, pd.DataFrame], scheme: str, name:
         This plan has no such chart.
     """
     view = View.of(day, Tables(**tables), scheme)
-    pictures = {picture.name: picture for picture in run_pictures(view)}
-    if name not in pictures:
-        known = f"one of {', '.join(pictures)}" if pictures else "there is no plan to draw"
-        raise InputError([Finding("picture", f"is {name!r}, this plan has none of it", known)])
-    picture = pictures[name]
+    charts = {chart.name: chart for chart in run_pictures(view)}
+    if name not in charts:
+        advice = f"one of {', '.join(charts)}" if charts else "there is no plan to draw"
+        raise InputError(
+            [Finding("picture", f"is {name!r}, but this plan has no such chart", advice)]
+        )
+    chart = charts[name]
     figure = go.Figure(
-        data=_resolved(picture.figure["data"]), layout=_resolved(picture.figure["layout"])
+        data=_resolved(chart.figure["data"]), layout=_resolved(chart.figure["layout"])
     )
-    top = {"text": picture.title, "x": 0, "xref": "paper", "font": {"size": 15}}
-    return figure.update_layout(title=top, height=picture.height + 60, margin={"t": 90})
+    title = {"text": chart.title, "x": 0, "xref": "paper", "font": {"size": 15}}
+    return figure.update_layout(title=title, height=chart.height + 60, margin={"t": 90})
 
 
 def _resolved(value: Any, key: str = "") -> Any:
@@ -56,19 +58,19 @@ def _unpacked(entry: dict[str, Any]) -> Any:
 
 
 def _colour(name: str) -> str:
-    """Return a colour of the style sheet; ``plan/0.2`` is one fifth opaque."""
-    key, _, share = name.partition("/")
+    """Return a colour of the style sheet; ``plan/0.2`` has an opacity of 0.2."""
+    key, _, opacity = name.partition("/")
     if key == "clear":
         return "rgba(0,0,0,0)"
     code = _palette()[key]
-    if not share:
+    if not opacity:
         return code
     parts = [str(int(code[start : start + 2], 16)) for start in (1, 3, 5)]
-    return f"rgba({','.join(parts)},{share})"
+    return f"rgba({','.join(parts)},{opacity})"
 
 
 @cache
 def _palette() -> dict[str, str]:
-    """Read the light colours, the first of the style sheet."""
+    """Read the colours of the light theme, which is the first rule of the style sheet."""
     light = asset("page.css").split("}", 1)[0]
     return dict(re.findall(r"--([\w-]+):\s*(#[0-9a-f]{6})", light))

@@ -1,4 +1,4 @@
-"""Shared parts of all charts: the view of a run, number encoding, axes and named colours.
+"""Shared parts of all charts: the data of a run, number encoding, axes and named colours.
 
 A chart is a plotly figure as plain data. Colours are names (``@pv``, ``@plan/0.2``) that the page
 resolves from its style sheet, so one chart serves the light, dark and print themes. Large arrays
@@ -22,11 +22,12 @@ from veilgrid.report.time_format import clock
 from veilgrid.report.units import Units
 
 MISSING = 65535
+"""The 16-bit code of a missing value in a packed array."""
 LABELS_MAX = 20
 ROW_LABELS_MAX = 8
 LABEL_LENGTH_MAX = 18
 CELLS_MAX = 80_000
-"""The maximum values of a (bus, interval) array in the page; larger ones skip intervals."""
+"""The maximum size of a (bus, interval) array in the page; larger ones skip intervals."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -38,7 +39,7 @@ class Picture:
     name
         Its identifier in the page.
     title
-        Its finding, as a sentence.
+        Its main message, as a sentence.
     caption
         An explanation of how to read it.
     figure
@@ -60,8 +61,8 @@ class View:
     Attributes
     ----------
     times
-        Starts of all intervals and the end of the last, local time; with its offset where the
-        clocks change in between.
+        The starts of all intervals and the end of the last one, in local time. They include the
+        UTC offset if daylight saving time changes within the horizon.
     zone
         The time zone of ``times``.
     scheme
@@ -80,12 +81,12 @@ class View:
         moments = (*horizon.local_times(), horizon.local_time(horizon.interval_count))
         texts = [moment.isoformat() for moment in moments]
         offsets = list(dict.fromkeys(text[19:] or "+00:00" for text in texts))
-        is_changed = len(offsets) > 1
+        has_dst_change = len(offsets) > 1
         return cls(
             day=day,
             tables=tables,
-            times=tuple(texts if is_changed else (text[:19] for text in texts)),
-            zone=horizon.time_zone if is_changed else f"UTC{offsets[0]}",
+            times=tuple(texts if has_dst_change else (text[:19] for text in texts)),
+            zone=horizon.time_zone if has_dst_change else f"UTC{offsets[0]}",
             scheme=scheme,
         )
 
@@ -133,14 +134,14 @@ def numbers(column: "pd.Series[Any]") -> Floats:
 
 def extremes(values: Floats) -> tuple[Floats, Floats]:
     """Return the minimum and maximum over the first axis; NaN where all are unknown."""
-    known = np.isfinite(values)
-    low = np.where(known, values, np.inf).min(axis=0)
-    high = np.where(known, values, -np.inf).max(axis=0)
+    is_finite = np.isfinite(values)
+    low = np.where(is_finite, values, np.inf).min(axis=0)
+    high = np.where(is_finite, values, -np.inf).max(axis=0)
     return np.where(np.isfinite(low), low, np.nan), np.where(np.isfinite(high), high, np.nan)
 
 
 def fixed(value: float, digits: int = 2) -> str:
-    """Write a number with fixed decimals and without a negative zero."""
+    """Format a number with fixed decimals and without a negative zero."""
     return f"{round(float(value), digits) + 0.0:,.{digits}f}"
 
 
@@ -151,38 +152,38 @@ def safe(text: object) -> str:
 
 def short(text: object) -> str:
     """Shorten a name for an axis and escape it."""
-    whole = str(text)
-    cut = whole if len(whole) <= LABEL_LENGTH_MAX else whole[: LABEL_LENGTH_MAX - 1] + "…"
-    return safe(cut)
+    full = str(text)
+    shortened = full if len(full) <= LABEL_LENGTH_MAX else full[: LABEL_LENGTH_MAX - 1] + "…"
+    return safe(shortened)
 
 
 def plain(values: Floats, digits: int = 6) -> list[float | None]:
-    """List numbers with ``digits`` significant digits; ``None`` where nothing is known."""
+    """Return numbers for JSON, with ``digits`` significant digits and ``None`` for NaN."""
     return [float(f"{v:.{digits}g}") if math.isfinite(v) else None for v in values.tolist()]
 
 
 def packed(values: Floats) -> dict[str, Any]:
-    """Encode a 2-D array with 16 bits a value: one part in 65,000 of its range."""
-    known = values[np.isfinite(values)]
-    low, high = (float(known.min()), float(known.max())) if len(known) else (0.0, 0.0)
+    """Quantise a 2-D array to 16 bits per value over its range, and encode it as base64."""
+    finite = values[np.isfinite(values)]
+    low, high = (float(finite.min()), float(finite.max())) if len(finite) else (0.0, 0.0)
     step = (high - low) / (MISSING - 1) or 1.0
     scaled = np.where(np.isfinite(values), np.rint((values - low) / step), MISSING)
-    code = base64.b64encode(scaled.astype("<u2").tobytes()).decode()
-    return {"packed": code, "low": low, "step": step, "shape": list(values.shape)}
+    encoded = base64.b64encode(scaled.astype("<u2").tobytes()).decode()
+    return {"packed": encoded, "low": low, "step": step, "shape": list(values.shape)}
 
 
 def thinned(view: View, always: tuple[int, ...] = ()) -> list[int]:
     """Return the intervals whose (bus, interval) values go into the page; all if they fit."""
     count, intervals = len(view.day.network.buses), view.day.interval_count
-    room = max(2, CELLS_MAX // count)
-    if intervals <= room:
+    intervals_max = max(2, CELLS_MAX // count)
+    if intervals <= intervals_max:
         return list(range(intervals))
-    regular = np.linspace(0, intervals - 1, room).round().astype(int).tolist()
+    regular = np.linspace(0, intervals - 1, intervals_max).round().astype(int).tolist()
     return sorted({*regular, *always})
 
 
 def axis(title: str, **more: Any) -> dict[str, Any]:
-    """Describe an axis, its unit in the title."""
+    """Return the plotly settings of an axis, whose title should include its unit."""
     return {
         "title": {"text": title, "standoff": 8, "font": {"size": 13}},
         "automargin": True,
@@ -195,11 +196,13 @@ def axis(title: str, **more: Any) -> dict[str, Any]:
 
 
 def time_axis(view: View, **more: Any) -> dict[str, Any]:
-    """Describe the axis of local time; where the clocks change, each interval has its label."""
+    """Return an axis of local time, which is categorical if daylight saving time changes."""
     title = f"local time ({view.zone})"
     if not view.are_clocks_changed:
-        form, span = "%H:%M\n%-d %b %Y", [view.times[0], view.times[-1]]
-        return axis(title, type="date", tickformat=form, hoverformat="%H:%M", range=span, **more)
+        tick_format, span = "%H:%M\n%-d %b %Y", [view.times[0], view.times[-1]]
+        return axis(
+            title, type="date", tickformat=tick_format, hoverformat="%H:%M", range=span, **more
+        )
     hours = [time for time in view.times if time[14:19] == "00:00" and int(time[11:13]) % 4 == 0]
     return axis(
         title,
@@ -215,13 +218,13 @@ def time_axis(view: View, **more: Any) -> dict[str, Any]:
 
 
 def names_axis(title: str, names: Sequence[str], **more: Any) -> dict[str, Any]:
-    """Describe an axis of positions 0, 1, 2 ... labelled with as many names as can be read."""
-    places = list(range(0, len(names), max(1, math.ceil(len(names) / LABELS_MAX))))
+    """Return an axis of positions 0, 1, 2 ... labelled with as many names as can be read."""
+    positions = list(range(0, len(names), max(1, math.ceil(len(names) / LABELS_MAX))))
     return axis(
         title,
         tickmode="array",
-        tickvals=places,
-        ticktext=[short(names[place]) for place in places],
+        tickvals=positions,
+        ticktext=[short(names[position]) for position in positions],
         range=[-0.5, len(names) - 0.5],
         showgrid=False,
         zeroline=False,
@@ -230,18 +233,18 @@ def names_axis(title: str, names: Sequence[str], **more: Any) -> dict[str, Any]:
 
 
 def rows_axis(title: str, names: Sequence[str], **more: Any) -> dict[str, Any]:
-    """Describe the axis of a heat map whose rows are ``names``, the first one on top.
+    """Return the axis of a heat map whose rows are ``names``, the first one on top.
 
     The rows are categories, so that hovering shows their names. Ticks are located by category,
     because a bus may be called 8 and be in row 12.
     """
-    places = range(0, len(names), max(1, math.ceil(len(names) / ROW_LABELS_MAX)))
+    positions = range(0, len(names), max(1, math.ceil(len(names) / ROW_LABELS_MAX)))
     return axis(
         title,
         type="category",
         tickmode="array",
-        tickvals=[safe(names[place]) for place in places],
-        ticktext=[short(names[place]) for place in places],
+        tickvals=[safe(names[position]) for position in positions],
+        ticktext=[short(names[position]) for position in positions],
         range=[len(names) - 0.5, -0.5],
         showgrid=False,
         zeroline=False,
@@ -277,7 +280,7 @@ def steps(values: Floats) -> Floats:
 
 
 def step_line(view: View, values: Floats, name: str, colour: str, **more: Any) -> dict[str, Any]:
-    """Draw a stepped line over time."""
+    """Return the trace of a stepped line over time."""
     line = {"color": colour, "width": 2, "shape": "hv", **more.pop("line", {})}
     return {
         "type": "scatter",
@@ -305,7 +308,7 @@ def level(value: float, yref: str = "y") -> dict[str, Any]:
 
 
 def colour_bar(title: str, **more: Any) -> dict[str, Any]:
-    """Describe a colour bar above the chart."""
+    """Return the settings of a colour bar above the chart."""
     return {
         "title": {"text": title, "side": "top", "font": {"size": 13}},
         "orientation": "h",

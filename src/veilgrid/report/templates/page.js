@@ -2,7 +2,7 @@
 (function () {
   const figures = JSON.parse(document.getElementById("figures").textContent);
   const plots = Array.from(document.querySelectorAll(".plot"));
-  const paints = /color$|^color$/;
+  const colourKey = /color$|^color$/;
 
   function unpack(entry) {
     const bytes = Uint8Array.from(atob(entry.packed), (sign) => sign.charCodeAt(0));
@@ -31,7 +31,7 @@
 
   function resolve(value, style, key) {
     if (typeof value === "string") {
-      return paints.test(key) && value[0] === "@" ? colour(value, style) : value;
+      return colourKey.test(key) && value[0] === "@" ? colour(value, style) : value;
     }
     if (Array.isArray(value)) return value.map((item) => resolve(item, style, key));
     if (value === null || typeof value !== "object") return value;
@@ -51,7 +51,7 @@
       plot.style.height = height + "px";
       layout.height = height;
       if (width) layout.width = Math.min(width, plot.clientWidth || width);
-      // The buttons are named one by one: by default there is one that sends data to a server.
+      // The buttons are listed explicitly, because a default button sends data to a server.
       const config = { responsive: !width, displaylogo: false, plotlyServerURL: "",
         modeBarButtons: [["toImage", "zoom2d", "pan2d", "resetScale2d"]] };
       Plotly.react(plot, resolve(figure.data, style, ""), layout, config);
@@ -60,53 +60,53 @@
   }
 
   function feederOf(plot) {
-    const own = figures[plot.dataset.figure].feeder;
+    const data = figures[plot.dataset.figure].feeder;
     const slider = document.getElementById("interval");
-    const states = { plan: own.plan && unpack(own.plan), before: own.before && unpack(own.before) };
-    const demand = own.demand && unpack(own.demand);
+    const states = { plan: data.plan && unpack(data.plan), before: data.before && unpack(data.before) };
+    const demand = data.demand && unpack(data.demand);
     const fixed = (value, digits) => (value === null ? "unknown" : value.toFixed(digits));
     const isOutside = (value, bus) => value !== null &&
-      ((own.low && value < own.low[bus] - 1e-5) || (own.high && value > own.high[bus] + 1e-5));
+      ((data.low && value < data.low[bus] - 1e-5) || (data.high && value > data.high[bus] + 1e-5));
 
-    function least(line, sign) {
+    function extreme(line, sign) {
       const known = line.filter((value) => value !== null);
       return known.length ? sign * Math.max(...known.map((value) => sign * value)) : null;
     }
 
     function describe(values, interval, bus) {
       const line = values[bus];
-      let text = "<b>bus " + own.names[bus] + "</b>" + (bus === own.root ? " (substation)" : "") +
+      let text = "<b>bus " + data.names[bus] + "</b>" + (bus === data.root ? " (substation)" : "") +
         "<br>voltage " + fixed(line[interval], 4) + " pu" +
-        "<br>in the day " + fixed(least(line, -1), 4) + " to " + fixed(least(line, 1), 4) + " pu";
-      if (demand) text += "<br>planned net demand " + fixed(own.factor * demand[bus][interval], 1) + " " + own.unit;
-      return text + "<br>impedance to the substation " + own.distance[bus] + " pu";
+        "<br>in the day " + fixed(extreme(line, -1), 4) + " to " + fixed(extreme(line, 1), 4) + " pu";
+      if (demand) text += "<br>planned net demand " + fixed(data.factor * demand[bus][interval], 1) + " " + data.unit;
+      return text + "<br>impedance to the substation " + data.distance[bus] + " pu";
     }
 
     return function () {
       const picked = document.querySelector("input[name=which]:checked");
-      const which = picked ? picked.value : own.plan ? "plan" : "before";
+      const which = picked ? picked.value : data.plan ? "plan" : "before";
       const interval = Number(slider.value);
       const values = states[which];
       const now = values.map((line) => line[interval]);
-      const outside = now.map((value, bus) => bus !== own.root && isOutside(value, bus));
+      const outside = now.map((value, bus) => bus !== data.root && isOutside(value, bus));
       const style = getComputedStyle(document.documentElement);
       const ring = colour("@limit", style);
       const edge = colour("@axis", style);
       Plotly.restyle(plot, {
         "marker.color": [now],
-        "marker.size": [own.size.map((size) => size * Math.max(0.5, Math.min(1, plot.clientWidth / 800)))],
+        "marker.size": [data.size.map((size) => size * Math.max(0.5, Math.min(1, plot.clientWidth / 800)))],
         "marker.line.width": [outside.map((flag) => (flag ? 3 : 1))],
         "marker.line.color": [outside.map((flag) => (flag ? ring : edge))],
-        hovertext: [own.names.map((name, bus) => describe(values, interval, bus))],
+        hovertext: [data.names.map((name, bus) => describe(values, interval, bus))],
       }, [1]);
-      document.getElementById("moment").textContent = own.times[interval];
+      document.getElementById("moment").textContent = data.times[interval];
       const count = outside.filter(Boolean).length;
-      const limits = !own.low && !own.high ? "" :
+      const limits = !data.low && !data.high ? "" :
         count ? "; " + count + (count > 1 ? " buses" : " bus") + " outside the limits"
           : "; all within the limits";
-      document.getElementById("feeder-words").textContent =
-        (which === "plan" ? "Plan" : "Without coordination") + " at " + own.times[interval] + ": " +
-        fixed(least(now, -1), 4) + " to " + fixed(least(now, 1), 4) + " pu" + limits + ".";
+      document.getElementById("feeder-summary").textContent =
+        (which === "plan" ? "Plan" : "Without coordination") + " at " + data.times[interval] + ": " +
+        fixed(extreme(now, -1), 4) + " to " + fixed(extreme(now, 1), 4) + " pu" + limits + ".";
     };
   }
 
@@ -119,7 +119,7 @@
       radio.addEventListener("change", feeder);
     });
   }
-  // A printer is a light page of its own width; it may also look like a change of scheme.
+  // Printing uses the light theme and a fixed width; it may also fire a colour scheme change.
   const printing = document.documentElement.dataset;
   const redraw = () => draw(printing.print ? 680 : 0);
   matchMedia("(prefers-color-scheme: dark)").addEventListener("change", redraw);

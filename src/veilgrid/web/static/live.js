@@ -5,7 +5,7 @@
   const latest = document.getElementById("latest");
   const state = document.getElementById("connection");
   if (!recent && (!job || job.dataset.over)) return;
-  const ended = ["done", "unwanted", "failed", "cancelled"];
+  const finalStatuses = ["done", "unwanted", "failed", "cancelled"];
 
   function number(value, write) {
     return value === null || value === undefined ? "" : write(value);
@@ -17,9 +17,9 @@
   }
 
   function row(event) {
-    const tiny = (value) => value.toExponential(1);
+    const scientific = (value) => value.toExponential(1);
     const cells = [(event.time || "").slice(11, 19), event.source, event.kind, event.status,
-      number(event.iteration, String), number(event.primal, tiny), number(event.dual, tiny),
+      number(event.iteration, String), number(event.primal, scientific), number(event.dual, scientific),
       number(event.cost, (value) => money(value, event.currency)),
       event.text];
     const line = document.createElement("tr");
@@ -39,7 +39,7 @@
     recent.prepend(row(event));
     while (recent.rows.length > 50) recent.lastElementChild.remove();
     for (const line of Array.from(latest.rows)) {
-      const isOver = event.kind === "job" && ended.includes(event.status) && line.dataset.kind === "iteration";
+      const isOver = event.kind === "job" && finalStatuses.includes(event.status) && line.dataset.kind === "iteration";
       if ((line.dataset.kind === event.kind || isOver) && line.dataset.source === event.source) line.remove();
     }
     latest.prepend(row(event));
@@ -47,12 +47,12 @@
 
   function follow(event) {
     if (event.source !== "job " + job.dataset.job) return;
-    if (ended.includes(event.status)) {
+    if (finalStatuses.includes(event.status)) {
       location.reload();
       return;
     }
-    const words = JSON.parse(document.querySelector("[data-words]").dataset.words);
-    const values = { status: words[event.status], iteration: event.iteration, cost: number(event.cost, (value) => money(value, event.currency)) };
+    const labels = JSON.parse(document.querySelector("[data-labels]").dataset.labels);
+    const values = { status: labels[event.status], iteration: event.iteration, cost: number(event.cost, (value) => money(value, event.currency)) };
     for (const name of Object.keys(values)) {
       const element = document.querySelector("[data-live=" + name + "]");
       if (element && values[name] !== undefined && values[name] !== null && values[name] !== "") element.textContent = values[name];
