@@ -16,7 +16,7 @@ def main() -> None:
     tables["load_p_mw"]["village"] *= 1.1
     tables["scenario"].loc["name", "value"] = "six-bus-larger-battery"
 
-    # All rules are checked again; a broken one would raise ScenarioError and name row and column.
+    # The tables are validated again; an error would raise ScenarioError with its row and column.
     scenario = veilgrid.Scenario.from_tables(tables)
 
     rows = []

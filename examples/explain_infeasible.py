@@ -12,16 +12,18 @@ def day_with_cable(rating_mva: float) -> veilgrid.Scenario:
 
 
 def main() -> None:
-    """Charge a bus overnight through a cable that is too thin, then through one that is not."""
+    """Charge the depot's vehicle overnight through an undersized cable, then an adequate one."""
     scenario = day_with_cable(0.25)
     day = scenario.day()
     plan = veilgrid.plan_day(day, "exchange")
-    print(f"cable of 0.25 MVA: {plan.outcome.status} after {plan.outcome.iteration_count} steps")
+    print(
+        f"cable of 0.25 MVA: {plan.outcome.status} after {plan.outcome.iteration_count} iterations"
+    )
     # An infeasible day is an outcome, not an error: there is no plan, but there is a reason.
     assert plan.outcome.status is veilgrid.RunStatus.INFEASIBLE
     assert plan.settlement is None
 
-    # A rating is a polygon of several rows; keep the one that is short by most.
+    # A rating is linearised as a polygon of several constraints; keep the most violated one.
     limits = veilgrid.Limits.of(day.network)
     worst: dict[tuple[str, str, int], float] = {}
     for row, interval, amount in plan.outcome.violations:

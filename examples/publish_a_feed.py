@@ -1,7 +1,7 @@
 """Publish the running total of a district's evening load with differential privacy.
 
 The loads are time-shifted SimBench household profiles (extra ``simbench``). The privacy budget is
-charged once for the whole feed.
+charged once for the whole series of releases, which the option ``feed`` sets up.
 """
 
 import tempfile

@@ -1,4 +1,4 @@
-"""Pack `veilgrid send` into one file for gateways, without anything that plans or computes.
+"""Pack `veilgrid send` into one file for gateways, without the planning and MPC code.
 
 python tools/client.py out/veilgrid-send.pyz
 """
@@ -13,21 +13,23 @@ import sys
 
 from veilgrid.cli import main
 
-words = sys.argv[1:]
-main(words if words[:1] == ["send"] else ["send", *words])
+arguments = sys.argv[1:]
+main(arguments if arguments[:1] == ["send"] else ["send", *arguments])
 """
 
 
 def pack(target: Path) -> None:
-    """Write the modules of ours that the verb loads."""
+    """Write a zip application with the veilgrid modules that `veilgrid send` imports."""
     importlib.import_module("veilgrid.cli.analytics.send")
     root = Path(sys.modules["veilgrid"].__file__).parents[1]
-    own = [one for name, one in sys.modules.items() if name.partition(".")[0] == "veilgrid"]
+    modules = [
+        module for name, module in sys.modules.items() if name.partition(".")[0] == "veilgrid"
+    ]
     target.parent.mkdir(parents=True, exist_ok=True)
     with zipfile.ZipFile(target, "w", zipfile.ZIP_DEFLATED) as archive:
         archive.writestr("__main__.py", MAIN)
         archive.write(Path(__file__).parents[1] / "LICENSE", "LICENSE")
-        for path in sorted(Path(one.__file__) for one in own):
+        for path in sorted(Path(module.__file__) for module in modules):
             archive.write(path, path.relative_to(root))
 
 

@@ -1,8 +1,8 @@
-"""Cut the bundled scenarios out of SimBench: ``python tools/cut_simbench.py scenarios``.
+"""Extract the bundled scenarios from SimBench: ``python tools/cut_simbench.py scenarios``.
 
 Writes one folder for each day of a summer and a winter week, and one for six weeks of a street. The
 bytes are the same on every run.
-scenarios/README.md says what is cut and why; scenarios/NOTICE.md names the licences.
+scenarios/README.md describes the selection; scenarios/NOTICE.md names the licences.
 """
 
 import dataclasses
@@ -96,7 +96,7 @@ def open_cut() -> SimbenchGrid:
 
 
 def cut(grid: SimbenchGrid, day: date) -> Scenario:
-    """Build the scenario of one day, rounded to what the data are worth."""
+    """Build the scenario of one day, rounded to the precision of the source data."""
     buy, sell = tariff(day)
     season = "summer" if day.month == 7 else "winter"
     choices = ImportChoices(
@@ -132,29 +132,29 @@ def _rounded(power: np.ndarray) -> np.ndarray:
 def _rounded_branch(branch: Branch, grid: SimbenchGrid) -> Branch:
     """Round a branch; the transformers are their short-circuit impedance, without iron losses."""
     if branch.parent == str(grid.net.ext_grid.bus.iloc[0]):
-        plates = grid.net.trafo
-        size = plates.sn_mva.sum() * 100.0
-        real, total = plates.vkr_percent.iloc[0], plates.vk_percent.iloc[0]
+        transformers = grid.net.trafo
+        size = transformers.sn_mva.sum() * 100.0
+        real, total = transformers.vkr_percent.iloc[0], transformers.vk_percent.iloc[0]
         branch = dataclasses.replace(
             branch, resistance_pu=real / size, reactance_pu=(total**2 - real**2) ** 0.5 / size
         )
-    figures = ("resistance_pu", "reactance_pu", "rating_mva", "charging_pu")
+    fields = ("resistance_pu", "reactance_pu", "rating_mva", "charging_pu")
     return dataclasses.replace(
-        branch, **{name: float(f"{getattr(branch, name):.6g}") for name in figures}
+        branch, **{name: float(f"{getattr(branch, name):.6g}") for name in fields}
     )
 
 
 def _rounded_device(device: Device, grid: SimbenchGrid) -> Device:
     if isinstance(device, Battery):
         energy = round(device.energy_max_mwh, 4)
-        share = round(STATE_OF_CHARGE * energy, 5)
+        initial_energy = round(STATE_OF_CHARGE * energy, 5)
         return dataclasses.replace(
             device,
             charge_max_mw=round(device.charge_max_mw, 4),
             discharge_max_mw=round(device.discharge_max_mw, 4),
             energy_max_mwh=energy,
-            energy_initial_mwh=share,
-            energy_final_min_mwh=share,
+            energy_initial_mwh=initial_energy,
+            energy_final_min_mwh=initial_energy,
             cost_linear=BATTERY_WEAR,
         )
     if isinstance(device, Generator):

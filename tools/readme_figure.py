@@ -1,4 +1,4 @@
-"""Plot the README's picture from a backtest of the bundled street.
+"""Plot the README's figure from a backtest of the bundled street.
 
     veilgrid backtest --out out/street
     python tools/readme_figure.py out/street docs/img/street-backtest.svg
@@ -54,7 +54,7 @@ def plot(intervals: pd.DataFrame) -> Figure:
 
 
 def main(folder: Path, target: Path) -> None:
-    """Read a backtest's folder and write the picture."""
+    """Read a backtest's folder and write the figure."""
     intervals = pd.read_csv(folder / "intervals.csv")
     intervals.index = pd.to_datetime(intervals["start"]).dt.tz_localize(None)
     with rc_context(STYLE):

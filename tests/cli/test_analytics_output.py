@@ -20,13 +20,13 @@ station,3.1,dso,0,20
 
 
 def _fleet(path: Path, count: int) -> Path:
-    rows = [f"d{place},{5 + place % 3},0.05" for place in range(count)]
+    rows = [f"d{index},{5 + index % 3},0.05" for index in range(count)]
     path.write_text("\n".join(["device,capacity_kw,failure_probability", *rows]) + "\n")
     return path
 
 
 @pytest.mark.parametrize(
-    ("count", "key", "why"),
+    ("count", "key", "basis"),
     [
         (10, "capacity_kw", "computed exactly"),
         (80, "certified_kw", "certified to be available"),
@@ -34,15 +34,15 @@ def _fleet(path: Path, count: int) -> Path:
     ],
 )
 def test_capacity_prints_the_recommended_commitment(
-    count: int, key: str, why: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+    count: int, key: str, basis: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     fleet = _fleet(tmp_path / "fleet.csv", count)
     output = parsed(call(capsys, "capacity", fleet, "--seed", 1, "--json")[1])
     _, out, _ = call(capsys, "capacity", fleet, "--seed", 1)
     first = out.splitlines()[0]
     assert first.startswith(f"firm         {output[key]:,.2f} kW: ")
-    assert why in first
-    assert output["certified_kw"] < output["capacity_kw"], "there are two figures to choose from"
+    assert basis in first
+    assert output["certified_kw"] < output["capacity_kw"], "there are two values to choose from"
 
 
 def test_market_prints_each_trade(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
@@ -53,9 +53,9 @@ def test_market_prints_each_trade(tmp_path: Path, capsys: pytest.CaptureFixture[
     assert output["trades"]
     _, out, _ = call(capsys, "market", bids)
     for trade in output["trades"]:
-        does = "buys" if trade["side"] == "buy" else "sells"
+        verb = "buys" if trade["side"] == "buy" else "sells"
         line = next(line for line in out.splitlines() if line.startswith(trade["participant"]))
-        assert f"{does} {trade['quantity']:g} kWh" in line
+        assert f"{verb} {trade['quantity']:g} kWh" in line
         assert f"{abs(trade['payment']):.2f} EUR" in line
 
 
@@ -85,7 +85,7 @@ def test_numbers_are_printed_in_the_units_of_the_input(
 
 
 @pytest.mark.parametrize(("header", "unit"), [("value (kW)", " kW"), ("value", "")])
-def test_a_figure_has_the_unit_of_its_readings(
+def test_an_aggregate_has_the_unit_of_its_readings(
     header: str, unit: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     readings = tmp_path / "readings.csv"

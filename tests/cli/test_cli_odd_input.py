@@ -17,11 +17,11 @@ from veilgrid.scenario.folders import open_scenario, save_scenario
 def call(capsys: pytest.CaptureFixture[str], *arguments: object) -> tuple[int, str, str]:
     """Run the command in this process; return its exit code, stdout and stderr."""
     capsys.readouterr()
-    with pytest.raises(SystemExit) as ended:
+    with pytest.raises(SystemExit) as exit_info:
         main([str(argument) for argument in arguments])
     captured = capsys.readouterr()
-    assert isinstance(ended.value.code, int)
-    return ended.value.code, captured.out, captured.err
+    assert isinstance(exit_info.value.code, int)
+    return exit_info.value.code, captured.out, captured.err
 
 
 @pytest.mark.parametrize(
@@ -39,7 +39,7 @@ def call(capsys: pytest.CaptureFixture[str], *arguments: object) -> tuple[int, s
     ],
 )
 def test_a_negative_seed_is_rejected_with_a_message(capsys, arguments) -> None:
-    """A seed starts a generator, which takes none below zero: a person got a traceback."""
+    """Random generators reject negative seeds, which must not end in a traceback."""
     code, out, err = call(capsys, *arguments, "--seed", -1, "--json")
     assert (code, json.loads(out)["exit_code"]) == (2, 2)
     assert "--seed" in err
@@ -47,7 +47,7 @@ def test_a_negative_seed_is_rejected_with_a_message(capsys, arguments) -> None:
 
 @pytest.mark.parametrize("name", ["../elsewhere", "/elsewhere", "a/b", "..", "a\\b"])
 def test_a_name_never_leads_out_of_the_folder_of_results(capsys, tmp_path, name: str) -> None:
-    """The name stands in a file that somebody else may have written; a folder is named after it."""
+    """A results folder is named after the scenario, whose name is untrusted input."""
     scenario = open_scenario("six-bus")
     odd = save_scenario(replace(scenario, name=name), tmp_path / "in" / "odd")
     target = tmp_path / "out"
@@ -74,7 +74,7 @@ def test_days_of_one_name_do_not_replace_each_other(capsys, tmp_path) -> None:
 
 
 def test_a_run_with_a_ledger_can_be_run_again_into_its_folder(capsys, tmp_path) -> None:
-    """The ledger's export lies in the run's folder and is ours to replace."""
+    """The ledger export belongs to the run folder, so it may be replaced."""
     arguments = ("run", "six-bus", "--scheme", "ledger", "--json", "--out", tmp_path / "day")
     for _ in range(2):
         code, _, err = call(capsys, *arguments)
@@ -83,22 +83,22 @@ def test_a_run_with_a_ledger_can_be_run_again_into_its_folder(capsys, tmp_path) 
 
 
 def test_a_folder_that_cannot_take_results_is_rejected_before_planning(capsys, tmp_path) -> None:
-    """A day may take minutes; nobody wants to hear afterwards that its results are lost."""
+    """Planning may take minutes, so the folder is checked first."""
     target = tmp_path / "papers"
     target.mkdir()
     (target / "thesis.tex").write_text("years of work")
-    for verb in ("run", "compare"):
-        folder = target if verb == "run" else target / "thesis.tex"
-        code, out, err = call(capsys, verb, "six-bus", "--json", "--out", folder)
-        assert code == json.loads(out)["exit_code"] == (2 if verb == "run" else 3)
+    for command in ("run", "compare"):
+        folder = target if command == "run" else target / "thesis.tex"
+        code, out, err = call(capsys, command, "six-bus", "--json", "--out", folder)
+        assert code == json.loads(out)["exit_code"] == (2 if command == "run" else 3)
         assert "converged" not in err
         assert "thesis.tex" in err
 
 
 def test_compare_takes_a_day_on_which_no_device_is_flexible(capsys, tmp_path) -> None:
-    """Attacks need somebody to attack with; the comparison does not."""
+    """Attacks need a site with flexible devices, but the comparison does not."""
     scenario = replace(open_scenario("six-bus"), devices=())
-    folder = save_scenario(scenario, tmp_path / "rigid")
+    folder = save_scenario(scenario, tmp_path / "inflexible")
     arguments = ("compare", folder, "--schemes", "alone,exchange,masked", "--json")
     code, out, err = call(capsys, *arguments)
     assert code in (0, 1), err
@@ -118,7 +118,7 @@ def test_compare_takes_a_day_on_which_no_device_is_flexible(capsys, tmp_path) ->
 def test_attacking_a_day_without_a_plan_reports_the_infeasible_limits(
     capsys, tmp_path, scheme: str, case: str
 ) -> None:
-    """There was a word on stderr and no JSON: whoever reads it could not tell this from a fault."""
+    """The result is a JSON object, so that a script can distinguish it from an error."""
     folder = save_scenario(small(2, rating=0.05), tmp_path / "narrow")
     arguments = ("attack", folder, "--case", case, "--scheme", scheme)
     code, out, _ = call(capsys, *arguments, "--json")
@@ -141,7 +141,7 @@ def test_attacking_a_day_without_a_plan_reports_the_infeasible_limits(
 
 
 def test_a_day_on_which_energy_is_free_can_be_sealed(capsys, tmp_path) -> None:
-    """Prices on shares are counted in parts of the highest tariff; there is none."""
+    """Secret-shared prices are scaled by the highest tariff, which is zero here."""
     scenario = open_scenario("six-bus")
     nothing = np.zeros(scenario.horizon.interval_count)
     folder = save_scenario(replace(scenario, buy=nothing, sell=nothing), tmp_path / "free")
@@ -154,7 +154,7 @@ def test_a_day_on_which_energy_is_free_can_be_sealed(capsys, tmp_path) -> None:
 
 
 def test_a_zero_optimum_has_no_relative_gap(capsys, tmp_path) -> None:
-    """Rounding divided by rounding was printed as a gap of many per cent."""
+    """The ratio of two rounding errors must not be printed as a large gap."""
     scenario = open_scenario("six-bus")
     nothing = np.zeros(scenario.horizon.interval_count)
     folder = save_scenario(replace(scenario, buy=nothing, sell=nothing), tmp_path / "free")
@@ -171,15 +171,15 @@ def test_a_folder_that_is_not_there_is_named_once(capsys, tmp_path) -> None:
 
 
 def test_a_path_that_cannot_be_accessed_is_reported(capsys, tmp_path) -> None:
-    """Like a folder without permission: the system refuses to say whether it is there."""
+    """As with a folder without permission, even the test for existence fails."""
     odd = tmp_path / ("x" * 300)
     for arguments in (("run", odd), ("compare", odd), ("report", odd), ("run", odd, "six-bus")):
         code, out, err = call(capsys, *arguments, "--json")
         assert (code, json.loads(out)["exit_code"]) == (2, 2)
         assert "xxx" in err
         assert "too long" in err
-    for verb in ("run", "compare"):
-        code, out, err = call(capsys, verb, "six-bus", "--json", "--out", odd)
+    for command in ("run", "compare"):
+        code, out, err = call(capsys, command, "six-bus", "--json", "--out", odd)
         assert (code, json.loads(out)["exit_code"]) == (3, 3)
         assert "--out" in err
         assert "converged" not in err
@@ -203,7 +203,7 @@ def test_a_full_disk_behind_stdout_is_reported() -> None:
 
 
 def test_resume_needs_a_folder_and_leaves_others_alone(capsys, tmp_path) -> None:
-    """What is there may be somebody's work, not what a run of ours left."""
+    """A folder with that name may hold the user's files instead of an unfinished run."""
     code, out, err = call(capsys, "run", "six-bus", "--resume", "--json")
     assert (code, json.loads(out)["exit_code"]) == (2, 2)
     assert "--out" in err

@@ -1,4 +1,4 @@
-"""`veilgrid committee` and `veilgrid send` before anything runs: what they write and refuse."""
+"""`veilgrid committee` and `veilgrid send` without running processes: output and validation."""
 
 import json
 import os
@@ -16,8 +16,8 @@ from veilgrid.errors import InputError
 from veilgrid.source.sender import read_invitation
 
 
-def call(*words: object) -> Result:
-    return CliRunner().invoke(cli, [str(word) for word in words], standalone_mode=False)
+def call(*arguments: object) -> Result:
+    return CliRunner().invoke(cli, [str(argument) for argument in arguments], standalone_mode=False)
 
 
 @pytest.fixture
@@ -27,62 +27,62 @@ def meters(tmp_path: Path) -> Path:
     return path
 
 
-def test_a_committee_is_written_whole(tmp_path: Path, meters: Path) -> None:
-    """Every process reads the same question, and each source has a file that only it may see."""
+def test_init_writes_all_files_of_a_committee(tmp_path: Path, meters: Path) -> None:
+    """Every process reads the same query, and each source gets a private invitation file."""
     folder = tmp_path / "street"
-    asked = ("--sources", meters, "--function", "median", "--parties", 5, "--rating", 400)
-    told = json.loads(call("committee", "init", folder, *asked, "--json").stdout)
-    assert [one["role"] for one in told["processes"]] == ["coordinator", *["party"] * 5]
+    options = ("--sources", meters, "--function", "median", "--parties", 5, "--rating", 400)
+    output = json.loads(call("committee", "init", folder, *options, "--json").stdout)
+    assert [entry["role"] for entry in output["processes"]] == ["coordinator", *["party"] * 5]
     settings = read_settings(folder / "nodes" / "party-4.toml")
-    agreed = current_queries(settings)[""]
-    assert (agreed.terms.degree, len(agreed.terms.parties)) == (2, 5)
-    assert [one.upper for one in agreed.file.source] == [12.5, 400]
+    queries = current_queries(settings)[""]
+    assert (queries.terms.degree, len(queries.terms.parties)) == (2, 5)
+    assert [entry.upper for entry in queries.file.source] == [12.5, 400]
     paths = sorted((folder / "invitations").iterdir())
     assert [path.name for path in paths] == ["b-..-c.invitation", "meter 1.invitation"]
     assert {path.stat().st_mode & 0o777 for path in paths} == {0o600}
-    found = [read_invitation(path) for path in paths]
-    assert [one.source for one in found] == ["b/../c", "meter 1"]
-    assert len({one.key for one in found}) == 2
-    assert not any(one.key in (folder / "committee.toml").read_text() for one in found)
+    invitations = [read_invitation(path) for path in paths]
+    assert [entry.source for entry in invitations] == ["b/../c", "meter 1"]
+    assert len({entry.key for entry in invitations}) == 2
+    assert not any(entry.key in (folder / "committee.toml").read_text() for entry in invitations)
 
 
-def test_several_questions_share_what_the_options_say(tmp_path: Path, meters: Path) -> None:
-    """What a question says itself comes first; devices bring how often they fail."""
+def test_the_options_are_defaults_for_several_queries(tmp_path: Path, meters: Path) -> None:
+    """A query's own settings override the options; the table gives failure probabilities."""
     folder, fleet, shocks = tmp_path / "street", tmp_path / "fleet.csv", tmp_path / "shocks.csv"
     fleet.write_text(
         "source,tier,lower,upper,failure_probability,storm\na,dso,0,5,0.01,0.2\nb,dso,0,7,0.02,0.3\n"
     )
     shocks.write_text("scenario,probability\nstorm,0.1\n")
-    asked = ("--sources", fleet, "--scenarios", shocks, "--every", 60, "--side", "lower")
+    options = ("--sources", fleet, "--scenarios", shocks, "--every", 60, "--side", "lower")
     typed = ("load: function=sum every=300", "firm: function=capacity", "usual: function=median")
-    words = [word for one in typed for word in ("--question", one)]
-    done = call("committee", "init", folder, *asked, *words)
-    assert done.exception is None, done.exception
-    assert "which size" in done.stderr
-    agreed = current_queries(read_settings(folder / "nodes" / "party-1.toml"))
-    assert [(name, one.file.every_s) for name, one in agreed.items()] == [
+    arguments = [argument for query in typed for argument in ("--question", query)]
+    result = call("committee", "init", folder, *options, *arguments)
+    assert result.exception is None, result.exception
+    assert "which size" in result.stderr
+    queries = current_queries(read_settings(folder / "nodes" / "party-1.toml"))
+    assert [(name, entry.file.every_s) for name, entry in queries.items()] == [
         *(("load", 300), ("firm", 60), ("usual", 60))
     ]
-    assert {one.file.side for one in agreed.values()} == {"lower"}
-    firm = agreed["firm"].file
+    assert {entry.file.side for entry in queries.values()} == {"lower"}
+    firm = queries["firm"].file
     assert (firm.scenarios, firm.chances, firm.confidence) == (("usual", "storm"), (0.9, 0.1), 0.99)
-    assert [one.failure for one in firm.source] == [(0.01, 0.2), (0.02, 0.3)]
+    assert [entry.failure for entry in firm.source] == [(0.01, 0.2), (0.02, 0.3)]
     wrong = ("--question", "x: mean", "--question", "y: function=mean evry=2", "--question", "z:")
     failed = call("committee", "init", tmp_path / "other", "--sources", meters, *wrong).exception
     assert isinstance(failed, InputError)
-    assert [one.where for one in failed.findings] == [
+    assert [entry.where for entry in failed.findings] == [
         *("--question x", "--question y: evry", "--question z: function")
     ]
 
 
-def test_everything_that_cannot_be_is_said_at_once(tmp_path: Path, meters: Path) -> None:
-    """With the option that it stands for, and nothing is written."""
-    asked = ("--sources", meters, "--function", "median", "--every", 7, "--window", 9)
+def test_all_invalid_options_are_reported_at_once(tmp_path: Path, meters: Path) -> None:
+    """Each error names its option, and nothing is written."""
+    options = ("--sources", meters, "--function", "median", "--every", 7, "--window", 9)
     more = ("--parties", 8, "--degree", 4, "--trim", 2, "--rating", -1, "--patience", 0)
-    done = call("committee", "init", tmp_path / "street", *asked, *more)
-    assert isinstance(done.exception, InputError)
-    named = {finding.where for finding in done.exception.findings}
-    assert named == {
+    result = call("committee", "init", tmp_path / "street", *options, *more)
+    assert isinstance(result.exception, InputError)
+    locations = {finding.where for finding in result.exception.findings}
+    assert locations == {
         *("--parties", "--degree", "--every", "--window", "--trim", "--rating", "--patience")
     }
     assert not (tmp_path / "street").exists()
@@ -110,17 +110,17 @@ def test_the_last_number_of_a_file_is_sent(
 def test_a_file_that_no_longer_changes_is_not_sent(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """A meter that has stopped would count for ever with its last reading."""
+    """Otherwise the last reading of a stopped meter would count forever."""
     path = tmp_path / "meter.csv"
     path.write_text("3\n")
     os.utime(path, (time.time() - 150, time.time() - 150))
-    followed = IntervalMeter(file_reader(path, None))
-    assert followed.at(0, 60) is None
+    meter = IntervalMeter(file_reader(path, None))
+    assert meter.at(0, 60) is None
     assert "has not changed for 150 s" in capsys.readouterr().err
-    assert followed.at(0, 900) == 3.0
+    assert meter.at(0, 900) == 3.0
     path.write_text("4\n")
-    assert followed.at(0, 900) == 3.0, "questions of one interval get one reading"
-    assert followed.at(60, 60) == 4.0
+    assert meter.at(0, 900) == 3.0, "queries of the same interval get the same reading"
+    assert meter.at(60, 60) == 4.0
 
 
 @pytest.mark.parametrize(
@@ -140,11 +140,11 @@ def test_a_file_that_no_longer_changes_is_not_sent(
         ("12:00,3", None, 3),
         ('12:00,"1,234"', None, "ends with 1,234: thousands or a decimal comma? Write a point"),
         ('12:00,"0,234"', None, 0.234),
-        ("3,2", None, "may end with one number or two; put ; between cells, or write a point"),
+        ("3,2", None, "may end with entry number or two; put ; between cells, or write a point"),
         ("<html>", "power", "is not JSON"),
     ],
 )
-def test_a_number_is_found_in_what_meters_answer(
+def test_a_number_is_parsed_from_a_meters_response(
     text: str, pick: str, expected: float | str
 ) -> None:
     value, problem = number_in(text, pick)
@@ -152,10 +152,10 @@ def test_a_number_is_found_in_what_meters_answer(
 
 
 def test_a_gateway_sends_the_sum_of_its_devices_or_nothing(tmp_path: Path) -> None:
-    """A sum without one of them would pass for a smaller load."""
+    """A partial sum would be mistaken for a smaller load."""
     paths = [tmp_path / "roof.csv", tmp_path / "pump.csv"]
-    followed = IntervalMeter(added([file_reader(path, None) for path in paths]))
+    meter = IntervalMeter(added([file_reader(path, None) for path in paths]))
     paths[0].write_text("-4.5\n")
-    assert followed.at(60, 60) is None
+    assert meter.at(60, 60) is None
     paths[1].write_text("12:00;1,25\n")
-    assert followed.at(120, 60) == -3.25
+    assert meter.at(120, 60) == -3.25

@@ -1,4 +1,4 @@
-"""Every key of the contract of ``run`` and ``compare``, for every scheme and every way to end."""
+"""The JSON keys of ``run`` and ``compare``, for every scheme and every status."""
 
 import json
 from dataclasses import replace
@@ -57,16 +57,16 @@ PLAIN = [scheme for scheme in SCHEMES if scheme != "sealed"]
 """``sealed`` takes minutes a day; its own tests hold it to the same keys."""
 COORDINATED = sorted(set(PLAIN) - {"alone"})
 QUICK = sorted(set(PLAIN) - {"neighbour", "neighbour-ledger"})
-"""Schemes that find out soon that a day is infeasible."""
+"""The schemes that detect infeasibility quickly."""
 
 
-def invoked(*arguments: object) -> tuple[int, dict]:
+def invoke(*arguments: object) -> tuple[int, dict]:
     """Run the installed command's code; return its exit code and its one JSON object."""
-    done = CliRunner().invoke(cli, [str(a) for a in arguments], standalone_mode=False)
-    assert done.exception is None or isinstance(done.exception, SystemExit), done.exception
-    output = json.loads(done.stdout)
+    result = CliRunner().invoke(cli, [str(a) for a in arguments], standalone_mode=False)
+    assert result.exception is None or isinstance(result.exception, SystemExit), result.exception
+    output = json.loads(result.stdout)
     assert isinstance(output, dict)
-    return int(done.return_value), output
+    return int(result.return_value), output
 
 
 def check(output: dict, expected: dict, *, has_plan: bool) -> None:
@@ -104,7 +104,7 @@ def infeasible(tmp_path: Path) -> Path:
 
 @pytest.fixture
 def short(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Let the iterative schemes stop long before they are done."""
+    """Let the iterative schemes stop long before they converge."""
 
     def exchange(day, limits, start, progress):
         settings = ExchangeSettings(iteration_count_max=3)
@@ -122,8 +122,8 @@ def short(monkeypatch: pytest.MonkeyPatch) -> None:
 
 @pytest.mark.parametrize("scheme", sorted([*COORDINATED, "sealed"]))
 def test_an_infeasible_day_has_every_key(scheme: str, infeasible: Path) -> None:
-    """A script reads the same keys, whoever found out that there is no plan."""
-    code, output = invoked("run", infeasible, "--scheme", scheme, "--json")
+    """The keys are the same whichever scheme detects the infeasibility."""
+    code, output = invoke("run", infeasible, "--scheme", scheme, "--json")
     assert code == 1
     assert output["status"] == "infeasible"
     assert output["scheme"] == scheme
@@ -134,7 +134,7 @@ def test_an_infeasible_day_has_every_key(scheme: str, infeasible: Path) -> None:
 
 
 def test_a_day_alone_ignores_limits_and_reports_the_failed_ac_check(infeasible: Path) -> None:
-    _, output = invoked("run", infeasible, "--scheme", "alone", "--json")
+    _, output = invoke("run", infeasible, "--scheme", "alone", "--json")
     assert output["status"] == "converged"
     check_run(output)
     assert output["ac_check"]["passed"] is False
@@ -143,11 +143,11 @@ def test_a_day_alone_ignores_limits_and_reports_the_failed_ac_check(infeasible: 
 @pytest.mark.usefixtures("short")
 @pytest.mark.parametrize(("scheme", "iterations"), [("exchange", 9), ("neighbour", 3)])
 def test_a_run_that_reached_its_iteration_limit_has_every_key(scheme: str, iterations: int) -> None:
-    """What was reached is handed over, and nothing calls it converged.
+    """The last iterate is returned, and it is not reported as converged.
 
-    A day whose devices have to choose is coordinated up to three times, each to the limit.
+    A day with integer decisions is solved up to three times, each time up to the limit.
     """
-    code, output = invoked("run", "six-bus", "--scheme", scheme, "--json")
+    code, output = invoke("run", "six-bus", "--scheme", scheme, "--json")
     assert code == 1
     assert output["status"] == "iteration_limit"
     assert output["iterations"] == iterations
@@ -160,7 +160,7 @@ def test_several_days_have_every_key_and_totals(
 ) -> None:
     """Totals add up; a day without a plan leaves no total cost but does not stop the others."""
     plain = save_scenario(replace(six_bus_hours(17, 4), name="plain"), tmp_path / "plain")
-    code, output = invoked("run", plain, infeasible, "--scheme", scheme, "--json")
+    code, output = invoke("run", plain, infeasible, "--scheme", scheme, "--json")
     first, other = output["days"]
     check_run(first)
     check_run(other, has_plan=scheme == "alone")
@@ -177,8 +177,8 @@ def test_several_days_have_every_key_and_totals(
 
 
 def test_bench_dispatch_sets_each_scheme_beside_central() -> None:
-    """A reader of the rows finds who was measured, at which size, against whom."""
-    code, output = invoked(
+    """Each row names the scheme, the size and the reference."""
+    code, output = invoke(
         "bench", "dispatch", "--scenario", "six-bus", "--sites", "5,10", "--schemes", "exchange",
         "--json",
     )  # fmt: skip
@@ -196,9 +196,9 @@ def test_bench_dispatch_sets_each_scheme_beside_central() -> None:
 
 def test_bench_dispatch_rejects_unknown_arguments() -> None:
     arguments = ["bench", "dispatch", "--sites", "60,many,0", "--schemes", "exchange,majority"]
-    done = CliRunner().invoke(cli, arguments, standalone_mode=False)
-    assert isinstance(done.exception, InputError)
-    assert [finding.where for finding in done.exception.findings] == [
+    result = CliRunner().invoke(cli, arguments, standalone_mode=False)
+    assert isinstance(result.exception, InputError)
+    assert [finding.where for finding in result.exception.findings] == [
         "--sites",
         "--sites",
         "--schemes",
@@ -210,7 +210,7 @@ def test_compare_has_every_key_for_every_scheme(infeasible: Path, tmp_path: Path
         (save_scenario(small(2, rating=2.0), tmp_path / "small"), PLAIN, True),
         (infeasible, QUICK, False),
     ):
-        _, output = invoked("compare", scenario, "--schemes", ",".join(schemes), "--json")
+        _, output = invoke("compare", scenario, "--schemes", ",".join(schemes), "--json")
         assert [row["scheme"] for row in output["schemes"]] == schemes
         assert isinstance(output["scenario"], str)
         for row in output["schemes"]:

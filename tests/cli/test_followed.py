@@ -1,4 +1,4 @@
-"""Readings over HTTP: what a meter answers, what it does not, and who gets its token."""
+"""Meter readings over HTTP: valid and invalid responses, and the handling of the token."""
 
 import threading
 from collections.abc import Iterator
@@ -13,10 +13,10 @@ from veilgrid.errors import InputError, SetupError
 
 
 class Meter(BaseHTTPRequestHandler):
-    """Answers what its path says; ``/away/PORT`` leads to another host's port."""
+    """A meter that responds with its path; ``/away/PORT`` redirects to another port."""
 
     def do_GET(self) -> None:
-        self.server.asked.append(dict(self.headers))  # type: ignore[attr-defined]
+        self.server.received_headers.append(dict(self.headers))  # type: ignore[attr-defined]
         what, _, rest = self.path.removeprefix("/").partition("/")
         if what == "away":
             self.send_response(302)
@@ -30,15 +30,15 @@ class Meter(BaseHTTPRequestHandler):
         self.wfile.write(what.encode())
 
     def log_message(self, *_: Any) -> None:
-        """Say nothing."""
+        """Suppress the request log."""
 
 
 @pytest.fixture
 def meters() -> Iterator[list[ThreadingHTTPServer]]:
     servers = [ThreadingHTTPServer(("127.0.0.1", 0), Meter) for _ in range(2)]
-    threads = [threading.Thread(target=one.serve_forever) for one in servers]
+    threads = [threading.Thread(target=server.serve_forever) for server in servers]
     for server, thread in zip(servers, threads, strict=True):
-        server.asked = []  # type: ignore[attr-defined]
+        server.received_headers = []  # type: ignore[attr-defined]
         thread.start()
     yield servers
     for server, thread in zip(servers, threads, strict=True):
@@ -51,10 +51,10 @@ def read(address: str, access: Access = Access()) -> float | None:  # noqa: B008
     return IntervalMeter(url_reader(address, None, access)).at(0, 60)
 
 
-def test_what_a_meter_answers_is_the_reading(
+def test_the_response_of_a_meter_is_the_reading(
     meters: list[ThreadingHTTPServer], capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """Trouble is told, and nothing is sent."""
+    """After an invalid response, a warning is printed and no reading is sent."""
     address = f"http://127.0.0.1:{meters[0].server_port}"
     assert read(f"{address}/-2.25") == -2.25
     for path, problem in (("gone", "answers 404"), ("off", "does not end with a number")):
@@ -69,17 +69,17 @@ def test_what_a_meter_answers_is_the_reading(
 def test_a_meters_token_goes_to_nobody_else(
     meters: list[ThreadingHTTPServer], tmp_path: Path
 ) -> None:
-    """Whoever answers in its place could send the question on to a host of his own."""
+    """An impostor could redirect the request to its own host."""
     first, second = meters
     token = tmp_path / "token"
     token.write_text("secret of the meter\n")
     address = f"http://127.0.0.1:{first.server_port}/away/{second.server_port}"
     assert read(address, Access(token_file=token)) == 3.5
-    assert first.asked[0]["Authorization"] == "Bearer secret of the meter"  # type: ignore[attr-defined]
-    assert "Authorization" not in second.asked[0]  # type: ignore[attr-defined]
+    assert first.received_headers[0]["Authorization"] == "Bearer secret of the meter"  # type: ignore[attr-defined]
+    assert "Authorization" not in second.received_headers[0]  # type: ignore[attr-defined]
 
 
-def test_a_secret_that_is_not_there_is_said_at_once(tmp_path: Path) -> None:
+def test_a_missing_credential_is_reported_at_once(tmp_path: Path) -> None:
     (tmp_path / "empty").write_text("\n")
     with pytest.raises(InputError, match="first line is empty"):
         read("http://127.0.0.1:9/", Access(token_file=tmp_path / "empty"))

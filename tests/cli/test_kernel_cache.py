@@ -28,7 +28,7 @@ def test_kernels_get_a_folder_of_their_own_where_none_can_be_written(
 def test_a_folder_that_others_can_write_is_not_taken(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Kernels are code: whoever put theirs there first would run in this process."""
+    """Cached kernels are executable code, so a planted cache would run in this process."""
     monkeypatch.setattr(tempfile, "tempdir", str(tmp_path))
     planted = tmp_path / f"veilgrid-kernels-{os.getuid()}"
     planted.mkdir()

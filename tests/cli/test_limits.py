@@ -9,7 +9,7 @@ from veilgrid.analytics.api import aggregate, capacity, market
 
 
 @pytest.mark.parametrize(
-    ("verb", "module", "name", "header"),
+    ("command_name", "module", "name", "header"),
     [
         ("aggregate", aggregate, "INPUTS_MAX", "source,value,tier,lower,upper"),
         ("capacity", capacity, "INPUTS_MAX", "device,capacity_kw,failure_probability"),
@@ -17,7 +17,7 @@ from veilgrid.analytics.api import aggregate, capacity, market
     ],
 )
 def test_too_many_rows_are_rejected_with_the_limit(
-    verb: str,
+    command_name: str,
     module: object,
     name: str,
     header: str,
@@ -28,8 +28,8 @@ def test_too_many_rows_are_rejected_with_the_limit(
     monkeypatch.setattr(module, name, 3)
     path = tmp_path / "table.csv"
     path.write_text(header + "\n" + "nothing that could be read\n" * 4, encoding="utf-8")
-    more = ["--function", "sum"] if verb == "aggregate" else []
-    code, _, printed = call(capsys, verb, path, *more)
+    more = ["--function", "sum"] if command_name == "aggregate" else []
+    code, _, printed = call(capsys, command_name, path, *more)
     assert code == 2
     assert "has 5 lines" in printed
     assert "3" in printed

@@ -48,7 +48,7 @@ def test_it_is_planned_at_once_and_planning_together_pays(
     call(capsys, "new", kind, tmp_path / "mine", "--day", "2026-05-04")
     code, out, printed = call(capsys, "run", tmp_path / "mine", "--scheme", "central", "--json")
     output = parsed(out)
-    assert (code, output["status"], printed.count("remark")) == (0, "converged", 0)
+    assert (code, output["status"], printed.count("warning")) == (0, "converged", 0)
     assert output["ac_check"]["passed"]
     assert output["cost"] < output["cost_alone"]
 
@@ -115,7 +115,7 @@ def test_a_typo_is_reported_with_its_location(
 @pytest.mark.parametrize(
     ("arguments", "problem"),
     [
-        (["--day", "04.05.26"], "no date"),
+        (["--day", "04.05.26"], "is not a date"),
         (["--day", "2026-05-04", "--time-zone", "Europe/Berln"], "did you mean Europe/Berlin?"),
     ],
 )

@@ -1,4 +1,4 @@
-"""The command line keeps its contract: keys, types, exit codes, and nothing else on stdout."""
+"""The interface of `run` and `compare`: JSON keys, types, exit codes and a clean stdout."""
 
 import json
 import math
@@ -85,7 +85,7 @@ def evening(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 @pytest.fixture
 def broken(tmp_path: Path) -> Path:
-    """A folder with three faults in three files."""
+    """A folder with three errors in three files."""
     folder = save_scenario(open_scenario("six-bus"), tmp_path / "broken")
     for name, old, new in (
         ("devices.csv", "pv-farm,farm,pv", "pv-farm,moon,pv"),
@@ -100,7 +100,7 @@ def broken(tmp_path: Path) -> Path:
 
 @pytest.mark.parametrize("scheme", sorted(SCHEMES))
 def test_run_prints_one_object_with_the_keys_of_the_contract(capsys, scheme: str) -> None:
-    """A script that reads it must not meet a missing key or a line of talk."""
+    """A script must find every key, and no other text on stdout."""
     code, out, _ = call(capsys, "run", "six-bus", "--scheme", scheme, "--json")
     output = parsed(out)
     assert code == 0
@@ -112,12 +112,12 @@ def test_run_prints_one_object_with_the_keys_of_the_contract(capsys, scheme: str
 
 
 def test_run_plans_by_exchange_by_default_and_prints_the_key_results(capsys) -> None:
-    """The first plan comes in seconds; one line says how nobody gets to see the data."""
+    """The default scheme is fast, and a hint names the scheme that hides the data."""
     code, out, _ = call(capsys, "run", "six-bus")
     assert code == 0
-    words = ("scheme exchange", "converged", "Saved", "EUR", "Certificate", "AC power flow")
-    for word in (*words, "--out", "--scheme sealed"):
-        assert word in out
+    phrases = ("scheme exchange", "converged", "Saved", "EUR", "Certificate", "AC power flow")
+    for phrase in (*phrases, "--out", "--scheme sealed"):
+        assert phrase in out
     with pytest.raises(json.JSONDecodeError):
         json.loads(out)
 
@@ -125,19 +125,19 @@ def test_run_plans_by_exchange_by_default_and_prints_the_key_results(capsys) -> 
 def test_a_sealed_run_says_who_could_see_what(capsys, evening) -> None:
     code, out, _ = call(capsys, "run", evening, "--scheme", "sealed")
     assert code == 0
-    for word in ("scheme sealed", "collude", "processes of this machine", "--scheme exchange"):
-        assert word in out
+    for phrase in ("scheme sealed", "collude", "processes of this machine", "--scheme exchange"):
+        assert phrase in out
 
 
 def test_a_process_whose_plan_the_power_flow_rejects_does_not_exit_successfully() -> None:
-    """Exit code 0 tells whoever started it that the plan may be carried out."""
+    """Exit code 0 means that the plan may be executed."""
     sound = {"low": [], "high": [], "over": [], "moving": 0}
 
-    def told(electrical: dict) -> Recorded:
+    def outcome_with(electrical: dict) -> Recorded:
         return Recorded({"status": "converged", "certificate": {"electrical": electrical}})
 
-    assert is_wanted(told(sound))
-    assert not is_wanted(told({**sound, "low": [[3, 0]]}))
+    assert is_wanted(outcome_with(sound))
+    assert not is_wanted(outcome_with({**sound, "low": [[3, 0]]}))
     assert is_wanted(Recorded({"status": "closed"}))
     assert not is_wanted(Recorded({"status": "refused"}))
 
@@ -163,7 +163,7 @@ def test_a_recorded_day_leaves_a_ledger_that_verify_accepts(capsys, tmp_path) ->
 
 
 def test_masked_runs_without_a_coordinator(capsys, evening) -> None:
-    """The contract's two ways of masked; each says how it was coordinated."""
+    """The masked scheme supports both ADMM variants and reports which one it used."""
     outputs = []
     for coordination in ("neighbour", "exchange"):
         code, out, _ = call(
@@ -210,7 +210,7 @@ def test_an_infeasible_day_ends_with_one_and_names_bus_and_interval(capsys, infe
 
 
 def test_a_broken_folder_exits_with_two_and_lists_every_error(capsys, broken, tmp_path) -> None:
-    """One finding at a time would cost a person as many runs as there are faults."""
+    """Reporting one error at a time would take one run per error."""
     target = tmp_path / "out"
     code, out, err = call(capsys, "run", broken, "--json", "--out", target)
     assert code == 2
@@ -228,9 +228,9 @@ def test_errors_of_several_folders_come_together_with_their_names(capsys, broken
     assert str(broken) in err
 
 
-@pytest.mark.parametrize("verb", ["run", "compare", "report"])
-def test_a_folder_that_is_not_there_ends_with_two(capsys, tmp_path, verb: str) -> None:
-    code, out, err = call(capsys, verb, tmp_path / "nowhere", "--json")
+@pytest.mark.parametrize("command", ["run", "compare", "report"])
+def test_a_folder_that_is_not_there_ends_with_two(capsys, tmp_path, command: str) -> None:
+    code, out, err = call(capsys, command, tmp_path / "nowhere", "--json")
     assert (code, parsed(out)["exit_code"]) == (2, 2)
     assert "nowhere" in err
     assert list(tmp_path.iterdir()) == []
@@ -245,7 +245,7 @@ def test_a_folder_that_is_not_there_ends_with_two(capsys, tmp_path, verb: str) -
         ("run", "six-bus", "--seed", "many"),
         ("compare", "six-bus", "--schemes", "central,majority"),
         ("compare", "six-bus", "--schemes", ","),
-        ("no-such-verb",),
+        ("no-such-command",),
         ("report",),
     ],
 )
@@ -266,7 +266,7 @@ def test_an_unknown_scheme_is_answered_with_those_known(capsys) -> None:
 
 
 def test_several_days_come_with_totals_and_start_warm(capsys, tmp_path) -> None:
-    """Days add up; each is whole; the second starts where the first ended."""
+    """The totals are the sums of the days, and the second day is warm-started."""
     scenario = open_scenario("six-bus")
     first = save_scenario(replace(scenario, name="monday"), tmp_path / "a")
     second = save_scenario(replace(scenario, name="tuesday"), tmp_path / "b")
@@ -314,7 +314,7 @@ def test_out_holds_the_results_and_the_report_can_be_rendered_again(capsys, tmp_
 
 
 def test_out_of_an_infeasible_day_is_whole_too(capsys, infeasible, tmp_path) -> None:
-    """What is known of a failed day helps to mend it."""
+    """The report of an infeasible day helps to find the cause."""
     target = tmp_path / "run"
     code, out, _ = call(capsys, "run", infeasible, "--scheme", "central", "--json", "--out", target)
     assert code == 1
@@ -323,7 +323,7 @@ def test_out_of_an_infeasible_day_is_whole_too(capsys, infeasible, tmp_path) -> 
 
 
 def test_a_foreign_folder_is_unchanged(capsys, tmp_path) -> None:
-    """Nothing of ours may be left half-written beside somebody's thesis."""
+    """No partial results are left among the user's files."""
     target = tmp_path / "papers"
     target.mkdir()
     (target / "thesis.tex").write_text("years of work")
@@ -416,7 +416,7 @@ def test_compare_prints_a_table_for_a_person(capsys) -> None:
 
 
 def test_a_day_without_ratings_and_devices_is_printed_as_json(capsys, tmp_path) -> None:
-    """Infinite and undefined figures are null: NaN is no JSON."""
+    """Infinite and undefined numbers become null, because JSON has no NaN."""
     scenario = open_scenario("six-bus")
     branches = tuple(replace(b, rating_mva=np.inf) for b in scenario.network.branches)
     network = replace(scenario.network, branches=branches, voltage_min_pu=None, voltage_max_pu=None)
@@ -433,7 +433,7 @@ def test_a_day_without_ratings_and_devices_is_printed_as_json(capsys, tmp_path) 
 
 
 def test_a_seed_is_taken_by_every_command_and_changes_nothing(capsys, evening) -> None:
-    """Under `sealed` masks round the last digits of residuals: there the same seed, the same."""
+    """Under `sealed`, rounding is randomised, so only equal seeds give identical residuals."""
     for scheme, seeds in (("exchange", (1, 2)), ("sealed", (1, 1))):
         outputs = []
         for seed in seeds:
@@ -443,7 +443,7 @@ def test_a_seed_is_taken_by_every_command_and_changes_nothing(capsys, evening) -
 
 
 @pytest.mark.parametrize(
-    ("arguments", "words"),
+    ("arguments", "phrases"),
     [
         (("--help",), ("run", "compare", "report", "import", "bench")),
         (("run", "--help"), ("--scheme", "--coordination", "--out", "--seed", "--json")),
@@ -453,15 +453,15 @@ def test_a_seed_is_taken_by_every_command_and_changes_nothing(capsys, evening) -
         (("--version",), ("version",)),
     ],
 )
-def test_help_lists_commands_and_options(capsys, arguments, words) -> None:
+def test_help_lists_commands_and_options(capsys, arguments, phrases) -> None:
     code, out, err = call(capsys, *arguments)
     assert (code, err) == (0, "")
-    for word in words:
-        assert word in out
+    for phrase in phrases:
+        assert phrase in out
 
 
 def test_days_in_a_row_carry_stored_energy_also_when_resumed(capsys, tmp_path) -> None:
-    """What a finished day left is read from its folder: the next day's plan stays the same."""
+    """A finished day's final energy is read from its folder, so the next plan is unchanged."""
     scenario = open_scenario("six-bus")
     devices = tuple(
         replace(device, energy_final_min_mwh=0.0) if device.kind == "battery" else device
@@ -478,7 +478,7 @@ def test_days_in_a_row_carry_stored_energy_also_when_resumed(capsys, tmp_path) -
     first, second = parsed(out)["days"]
     assert not first["remarks"]
     assert "monday ended with" in second["remarks"][0]
-    assert f"remark: {second['remarks'][0]}" in err
+    assert f"warning: {second['remarks'][0]}" in err
     assert second["cost"] > first["cost"] + 1.0
     shutil.rmtree(tmp_path / "runs" / "tuesday")
     _, again, err = call(capsys, *arguments, "--resume")
@@ -489,7 +489,7 @@ def test_days_in_a_row_carry_stored_energy_also_when_resumed(capsys, tmp_path) -
 
 
 def test_a_day_that_is_infeasible_is_planned_as_far_as_possible(capsys, tmp_path) -> None:
-    """Load beyond what the feeder carries is served as far as possible, and the rest is said."""
+    """Load beyond what the feeder carries is served as far as possible; the rest is reported."""
     scenario = open_scenario("six-bus")
     load = scenario.load_p_mw * 1.0
     load[3, 12] += 4.0
@@ -509,7 +509,7 @@ def test_a_day_that_is_infeasible_is_planned_as_far_as_possible(capsys, tmp_path
 
 
 def test_a_car_that_cannot_be_full_gets_the_maximum_possible_energy(capsys, tmp_path) -> None:
-    """Its run is read back as well: the wish in its folder stays more than can be had."""
+    """The run can be read back, although its stored scenario still has the infeasible demand."""
     folder = save_scenario(open_scenario("six-bus"), tmp_path / "day")
     text = (folder / "devices.csv").read_text()
     columns = text.splitlines()[0].split(",")

@@ -1,4 +1,4 @@
-"""``run --each``: many feeders side by side, planned as one after the other, in one data set."""
+"""``run --each``: feeders planned in parallel give the sequential results, in one data set."""
 
 import shutil
 from pathlib import Path
@@ -17,13 +17,13 @@ SIX = bundled_scenarios()["six-bus"]
 @pytest.fixture
 def feeders(tmp_path: Path) -> Path:
     """One feeder of a day, one of two days in a row, one whose only day is broken."""
-    home = tmp_path / "feeders"
-    shutil.copytree(SIX, home / "north")
+    root = tmp_path / "feeders"
+    shutil.copytree(SIX, root / "north")
     for day in ("1-monday", "2-tuesday"):
-        shutil.copytree(SIX, home / "south" / day)
-    shutil.copytree(SIX, home / "west")
-    (home / "west" / "tariff.csv").write_text("interval,buy\n", encoding="utf-8")
-    return home
+        shutil.copytree(SIX, root / "south" / day)
+    shutil.copytree(SIX, root / "west")
+    (root / "west" / "tariff.csv").write_text("interval,buy\n", encoding="utf-8")
+    return root
 
 
 def test_feeders_are_planned_side_by_side_as_by_themselves(
@@ -35,8 +35,10 @@ def test_feeders_are_planned_side_by_side_as_by_themselves(
     output = parsed(stdout)
     assert code == 1, "a day without a plan is no success"
     assert (output["feeders"], output["days"], output["days_planned"]) == (3, 4, 3)
-    lacking = [(entry["feeder"], entry["day"], entry["status"]) for entry in output["without_plan"]]
-    assert lacking == [("west", "west", "refused")]
+    unplanned = [
+        (entry["feeder"], entry["day"], entry["status"]) for entry in output["without_plan"]
+    ]
+    assert unplanned == [("west", "west", "refused")]
     assert "tariff.csv" in output["without_plan"][0]["why"]
 
     days = pd.read_parquet(out / "days.parquet").set_index(["feeder", "day"])
@@ -58,7 +60,7 @@ def test_feeders_are_planned_side_by_side_as_by_themselves(
     for title in ("Which feeders save most", "Which limits bind", "Which days have no plan"):
         assert title in page
 
-    # What was cut short goes on: only what is new or was changed is planned.
+    # A resumed run plans only the feeders that are new or have changed.
     before = {file: file.stat().st_mtime_ns for file in (out / "days.parquet").iterdir()}
     shutil.copy(SIX / "tariff.csv", feeders / "west" / "tariff.csv")
     code, stdout, _ = call(capsys, "run", "--each", *names, "--out", out, "--resume", "--json")

@@ -15,7 +15,7 @@ from veilgrid.scenario.scenario import Scenario
 
 Capture = pytest.CaptureFixture[str]
 CENTRAL = ("--scheme", "central")
-STEPS = "device,time,minutes,available_kw\n"
+FORECAST_HEADER = "device,time,minutes,available_kw\n"
 
 
 @pytest.fixture
@@ -43,10 +43,10 @@ def reported(house: Path, **tables: str) -> tuple[dict, str]:
         ({"states": "device,energy_kwh\ncar,9\n"}, "has no initial energy"),
         ({"states": "device,energy_kwh\nbattery,72\n"}, "72 kWh, but the device holds 10 kWh"),
         ({"states": "device,energy_kwh,time\nbattery,9,2026-05-01 00:00\n"}, "72 hours before"),
-        ({"forecasts": f"{STEPS}battery,12:00,60,1\n"}, "has no forecast"),
-        ({"forecasts": f"{STEPS}roof,12:00,60,125\n"}, "125 kW, but p_max is 12 kW"),
-        ({"forecasts": f"{STEPS}roof,2026-05-03 12:00,60,1\n"}, "outside the horizon"),
-        ({"forecasts": STEPS + "roof,12:00,30,1\n" * 2}, "covers only in part"),
+        ({"forecasts": f"{FORECAST_HEADER}battery,12:00,60,1\n"}, "has no forecast"),
+        ({"forecasts": f"{FORECAST_HEADER}roof,12:00,60,125\n"}, "125 kW, but p_max is 12 kW"),
+        ({"forecasts": f"{FORECAST_HEADER}roof,2026-05-03 12:00,60,1\n"}, "outside the horizon"),
+        ({"forecasts": FORECAST_HEADER + "roof,12:00,30,1\n" * 2}, "covers only in part"),
     ],
 )
 def test_a_report_that_is_not_used_is_named(house: Path, tables: dict, warning: str) -> None:
@@ -61,7 +61,7 @@ def test_the_later_of_two_reports_is_used_with_a_warning(house: Path) -> None:
         house,
         states="device;energy_kwh;time\n"
         "Battery;7,25;03.05.2026 23:45\nBattery;5;03.05.2026 23:00\n",
-        forecasts=STEPS.replace("time", "time (UTC)")
+        forecasts=FORECAST_HEADER.replace("time", "time (UTC)")
         + "roof,2026-05-04 09:00,120,1\nroof,2026-05-04 10:30,30,3\n",
     )
     assert devices["battery"].energy_initial_mwh == 0.00725
@@ -72,7 +72,7 @@ def test_the_later_of_two_reports_is_used_with_a_warning(house: Path) -> None:
 
 def test_a_forecast_without_a_time_is_rejected(house: Path) -> None:
     with pytest.raises(InputError, match="row 2, column time: is empty"):
-        reported(house, forecasts=f"{STEPS}roof,,60,1\n")
+        reported(house, forecasts=f"{FORECAST_HEADER}roof,,60,1\n")
 
 
 def test_each_takes_the_same_options_as_a_single_run(tmp_path: Path, capsys: Capture) -> None:
@@ -151,7 +151,7 @@ def test_a_lost_scheduler_leaves_a_report(
     other, out = shutil.copytree(house, house.with_name("other")), house.with_name("out")
     arguments = ("run", "--each", house, other, *CENTRAL, "--out", out, "--json")
     with monkeypatch.context() as patch:
-        patch.setattr(run_each, "each", lost_early)
+        patch.setattr(run_each, each.__name__, lost_early)
         code, printed, _ = call(capsys, *arguments)
     assert (code, parsed(printed)["days_planned"]) == (4, finished)
     assert [entry["feeder"] for entry in parsed(printed)["failed"]] == ["house", "other"][finished:]

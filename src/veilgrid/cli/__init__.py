@@ -47,7 +47,7 @@ _VERBS = {
 
 _ABOUT = {
     "run": "Plan the dispatch of one or more days.",
-    "compare": "Compare coordination schemes on one day.",
+    "compare": "Compare coordination schemes (planning methods) on one day.",
     "backtest": "Replay recorded days with forecasts, real-time control and bills.",
     "forecast": "Forecast loads and generation from the meter history.",
     "attack": "Run an attack against a scheme and report its outcome.",
@@ -57,8 +57,8 @@ _ABOUT = {
     "import": "Import a scenario from SimBench or pandapower.",
     "aggregate": "Compute a private aggregate of meter readings (MPC).",
     "committee": "Set up and query a service for private aggregates.",
-    "send": "Send a meter reading or a market order to a committee.",
-    "sensitivity": "Measure each source's influence on an aggregate.",
+    "send": "Send a meter reading or a market order to an MPC committee.",
+    "sensitivity": "Measure each data source's influence on an aggregate.",
     "capacity": "Compute the firm capacity of a fleet of devices.",
     "market": "Clear a double auction on secret-shared bids.",
     "bill": "Bill a community's members from meter readings.",
@@ -66,7 +66,7 @@ _ABOUT = {
     "simulate": "Simulate a day with injected network and process faults.",
     "up": "Run a multi-process deployment on this machine.",
     "node": "Run one process of a deployment.",
-    "verify": "Check a statement, a ledger export or an attestation.",
+    "verify": "Verify a billing statement, a ledger export or an attestation.",
     "init": "Create the folder of a new deployment.",
     "join": "Join a deployment with your own keys.",
     "member": "Add or remove a member of a running deployment.",
@@ -77,7 +77,7 @@ _ABOUT = {
 """One-line summary of each command, so that ``--help`` need not import it."""
 
 _PORTABLE = frozenset({"backtest", "bill", "forecast", "import", "new", "report", "run"})
-"""Commands that need no other process and therefore also run on Windows."""
+"""Commands that start no other process and therefore also run on Windows."""
 
 
 class _LazyGroup(click.Group):
@@ -111,6 +111,10 @@ def cli() -> None:
     """Plan, control and bill distributed energy resources without sharing private data.
 
     Start with `veilgrid run`, which plans the bundled example day and prints a summary.
+
+    A scenario is a folder of tables that describe a network, its devices and its prices. A site
+    is the loads and devices of one owner at one bus. A scheme is a method of coordinating the
+    sites; `veilgrid run --help` lists them.
     """
 
 
@@ -132,7 +136,7 @@ def main(arguments: list[str] | None = None) -> None:
         click.echo(f"bug in veilgrid: {error}; please report it with the command", err=True)
         fail(f"bug in veilgrid: {error}", 70, as_json=as_json)
     except RecursionError as error:
-        if not any(word in str(error) for word in ("JSON", "deserializing")):
+        if not any(keyword in str(error) for keyword in ("JSON", "deserializing")):
             raise
         click.echo("error: the input is JSON that is nested too deeply", err=True)
         fail("the input is JSON that is nested too deeply", InputError.exit_code, as_json=as_json)

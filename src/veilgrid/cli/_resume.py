@@ -22,7 +22,7 @@ def begun_with(targets: Iterable[Path]) -> str | None:
         if folder_of(target).is_dir():
             # Only the scheme that runs under MPC keeps journals of an unfinished day.
             return next(scheme.name for scheme in SCHEMES.values() if scheme.uses_mpc)
-        with suppress(OSError, ValueError, AttributeError):  # finished() reports damaged files.
+        with suppress(OSError, ValueError, AttributeError):  # Damage is reported later.
             summary = json.loads((target / SUMMARY).read_text(encoding="utf-8"))
             schemes.append(str(summary.get("scheme")))
     return schemes[0] if schemes and schemes[0] in SCHEMES else None

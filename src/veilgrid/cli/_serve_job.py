@@ -30,32 +30,32 @@ PROGRESS_INTERVAL_S = 0.1
 
 
 def emit(event: Event) -> None:
-    """Write one event."""
+    """Write one event to standard output as a line of JSON."""
     sys.stdout.write(msgspec.json.encode(event).decode() + "\n")
     sys.stdout.flush()
 
 
 def plan(scenario_folder: Path, scheme: str, target: Path) -> int:
     """Plan a day and write its run; return the exit code of ``veilgrid run``."""
-    last = 0.0
+    last_event_s = 0.0
 
-    def sink(entry: Progress) -> None:
-        nonlocal last
+    def on_progress(entry: Progress) -> None:
+        nonlocal last_event_s
         now = time.monotonic()
-        if now - last >= PROGRESS_INTERVAL_S:
-            last = now
-            numbers = entry._asdict()
-            emit(Event(kind="iteration", currency=scenario.currency, **numbers))
+        if now - last_event_s >= PROGRESS_INTERVAL_S:
+            last_event_s = now
+            fields = entry._asdict()
+            emit(Event(kind="iteration", currency=scenario.currency, **fields))
 
     try:
         scenario = open_scenario(scenario_folder)
-        for remark in scenario.remarks:
-            emit(Event(kind="note", text=str(remark)))
-        begin = time.perf_counter()
-        drive = ProcessSolver(tell=lambda line: emit(Event(kind="note", text=line)))
-        more: dict[str, Any] = {"drive": drive} if scheme_named(scheme).uses_mpc else {}
-        day_plan = plan_day(scenario.day(), scheme, None, sink, **more)
-        summary = summary_of(day_plan, scenario, time.perf_counter() - begin)
+        for warning in scenario.remarks:
+            emit(Event(kind="note", text=str(warning)))
+        start_s = time.perf_counter()
+        solver = ProcessSolver(tell=lambda line: emit(Event(kind="note", text=line)))
+        solver_options: dict[str, Any] = {"drive": solver} if scheme_named(scheme).uses_mpc else {}
+        day_plan = plan_day(scenario.day(), scheme, None, on_progress, **solver_options)
+        summary = summary_of(day_plan, scenario, time.perf_counter() - start_s)
         write_run(target, record_of(day_plan, scenario, summary))
     except InputError as error:
         emit(Event(kind="note", text="; ".join(str(finding) for finding in error.findings[:3])))

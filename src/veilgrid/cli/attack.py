@@ -41,8 +41,10 @@ def site_of(day: Day, name: str | None) -> int | None:
         return None
     names = [str(site.name) for site in day.sites]
     if name not in names:
-        known = ", ".join(names[:8]) + (", ..." if len(names) > 8 else "")
-        raise InputError([Finding("--site", f"{name} is no bus", f"use one of {known}")])
+        examples = ", ".join(names[:8]) + (", ..." if len(names) > 8 else "")
+        raise InputError(
+            [Finding("--site", f"{name} is not a bus of the scenario", f"use one of {examples}")]
+        )
     return names.index(name)
 
 
@@ -59,7 +61,7 @@ def all_or_nothing(progress: ProgressSink) -> ProgressSink:
 
 
 def attack_summary(result: AttackResult) -> dict[str, Any]:
-    """Return the keys of ``attack --json`` [contract]."""
+    """Return the JSON object of ``veilgrid attack --json``."""
     return {
         "case": result.case,
         "scheme": result.scheme,
@@ -75,7 +77,10 @@ def attack_summary(result: AttackResult) -> dict[str, Any]:
 
 
 def attacks_on(plan: DayPlan, seed: int | None) -> list[dict[str, Any]]:
-    """Run the published cases against a plan's scheme; none without a plan or an attacker."""
+    """Run the attacks of [Sun 2024] against a plan's scheme.
+
+    The list is empty if there is no plan, or no site with flexible devices that could attack.
+    """
     has_attacker = any(index != plan.day.network.tree.root for index in plan.day.flexible)
     if plan.settlement is None or plan.scheme not in ATTACKED or not has_attacker:
         return []
@@ -113,7 +118,7 @@ def _cell(summary: dict[str, Any], honest_cost: float) -> str:
     change = round(_extra_cost(summary["cost_change_percent"], honest_cost), 2) + 0.0
     if not gain and not change:
         return str(summary["outcome"])
-    return f"{summary['outcome']}: gains {gain:,.2f}, costs all {change:,.2f}"
+    return f"{summary['outcome']}: gains {gain:,.2f}, extra cost {change:,.2f}"
 
 
 def _extra_cost(change_percent: float, honest_cost: float) -> float:
@@ -155,28 +160,33 @@ def attack(
     seed: int | None,
     as_json: bool,
 ) -> int:
-    """Run an attack on SCENARIO under a scheme and report its outcome."""
-    source = click.get_current_context().get_parameter_source("scheme")
-    if (case in FURTHER_CASES or parties) and source is ParameterSource.DEFAULT:
+    """Run an attack on SCENARIO under a scheme and report its outcome.
+
+    `veilgrid run --help` describes the schemes.
+    """
+    scheme_source = click.get_current_context().get_parameter_source("scheme")
+    if (case in FURTHER_CASES or parties) and scheme_source is ParameterSource.DEFAULT:
         scheme = MPC_SCHEME
     if parties and not SCHEMES[scheme].uses_mpc:
         problem = f"the scheme {scheme} has no computing parties"
         raise InputError([Finding("--parties", problem, "leave it out, or use --scheme sealed")])
     check_case(case, scheme)
-    opened = open_scenario(scenario)
-    day = opened.day()
-    index = site_of(day, site)
-    remarks = tell(opened.remarks)
-    with shown(f"{opened.name}, {scheme}, {case}") as progress:
-        draw = randomness_of(seed)
+    loaded = open_scenario(scenario)
+    day = loaded.day()
+    site_index = site_of(day, site)
+    warnings = tell(loaded.remarks)
+    with shown(f"{loaded.name}, {scheme}, {case}") as progress:
+        randomness = randomness_of(seed)
         sink = all_or_nothing(progress)
-        honest = plan_day(day, scheme, None, sink, draw)
-        result = attack_plan(honest, case, draw, index, sink, parties or PARTY_COUNT)
+        honest_plan = plan_day(day, scheme, None, sink, randomness)
+        result = attack_plan(
+            honest_plan, case, randomness, site_index, sink, parties or PARTY_COUNT
+        )
     if as_json:
-        click.echo(json.dumps({**attack_summary(result), "remarks": remarks}))
+        click.echo(json.dumps({**attack_summary(result), "remarks": warnings}))
     else:
-        _show(result, opened, honest.cost)
-    return 1 if honest.outcome.status is RunStatus.INFEASIBLE else 0
+        _show(result, loaded, honest_plan.cost)
+    return 1 if honest_plan.outcome.status is RunStatus.INFEASIBLE else 0
 
 
 _OUTCOMES = {
@@ -207,7 +217,7 @@ def _show(result: AttackResult, opened: Scenario, honest_cost: float | None) -> 
         table.add_row("costs the community", f"{abs(extra):,.2f} {currency} {side} than without it")
     table.add_row("identified as faulty", result.culprit or "nobody")
     table.add_row("why", result.why)
-    table.add_row("in the paper (Yingkou)", PUBLISHED[result.case])
+    table.add_row("in the paper (Sun 2024)", PUBLISHED[result.case])
     if result.obstacles:
         entries = [obstacle_summary(obstacle) for obstacle in result.obstacles]
         table.add_row("why no plan", "\n".join(explain_infeasibility(entries, opened.horizon)))

@@ -25,7 +25,7 @@ from veilgrid.scenario.folders import open_scenario
 from veilgrid.scenario.scenario import BUNDLED_DAY
 from veilgrid.secret import randomness_of
 from veilgrid.study.leakage.audit import AUDITED, Audit
-from veilgrid.study.leakage.audit import audit as audited
+from veilgrid.study.leakage.audit import audit as run_audit
 from veilgrid.study.leakage.score import Recovered
 
 _LABELS = {
@@ -43,16 +43,19 @@ _LABELS = {
     "what opens behind pads on two days is": "padded outputs of two days are",
     "what is said and opened on two days is": "transcripts of two days are",
 }
-"""Display wording for parts of roles, quantities and tests, whose JSON values are stable."""
+"""Display text for phrases in the names of roles, quantities and tests.
+
+The keys are released JSON values and cannot change; each value says what its key means.
+"""
 
 
 def largest(day: Day) -> int:
-    """Return the site with most variables: it has the most data to reveal."""
+    """Return the index of the site with the most variables, which has the most data to leak."""
     return max(range(len(day.sites)), key=lambda i: len(day.sites[i].linear))
 
 
 def audit_summary(result: Audit) -> dict[str, Any]:
-    """Return the keys of ``audit --json`` [contract]."""
+    """Return the JSON object of ``veilgrid audit --json``."""
     return {
         "scheme": result.scheme,
         "site": result.site,
@@ -64,14 +67,14 @@ def audit_summary(result: Audit) -> dict[str, Any]:
 
 def _verdict(result: Audit) -> str:
     """Describe what the scheme hides, or list the leaks that the audit found."""
-    plain = SCHEMES[result.scheme].audit_verdict
+    default_verdict = SCHEMES[result.scheme].audit_verdict
     if not SCHEMES[result.scheme].uses_mpc:
-        return plain
+        return default_verdict
     leaked = [row for row in result.recovered if row.share_recovered > 0.0 and not row.is_in_table]
     failed = [test for test in result.tests if not test.is_passed]
     leaks = [f"{row.role} recovered {row.share_recovered:.0%} of {row.quantity}" for row in leaked]
     leaks += [f"test failed for {test.role}: {test.what}" for test in failed]
-    return f"LEAK: {'; '.join(leaks)}." if leaks else plain
+    return f"LEAK: {'; '.join(leaks)}." if leaks else default_verdict
 
 
 def _row(row: Recovered) -> dict[str, Any]:
@@ -86,12 +89,12 @@ def _row(row: Recovered) -> dict[str, Any]:
     }
     if row.baseline_error is None:
         return fields
-    more = {"baseline_error": finite(row.baseline_error), "in_table": row.is_in_table}
-    return {**fields, **more}
+    baseline_fields = {"baseline_error": finite(row.baseline_error), "in_table": row.is_in_table}
+    return {**fields, **baseline_fields}
 
 
 def _tests(result: Audit) -> dict[str, Any]:
-    """Return the statistical tests and the controls of an audit, if it has any."""
+    """Return the statistical tests and the positive controls of an audit, if it has any."""
     if not result.tests:
         return {}
     tests = [
@@ -139,33 +142,41 @@ def audit(
     """Measure how much of a site's private data each role can recover in SCENARIO.
 
     The audit runs inference attacks on the data that each role receives, and compares the results
-    with the site's true data.
+    with the site's true data. `veilgrid run --help` describes the schemes.
     """
     workers = Workers(jobs=jobs, cluster=cluster)
     check_workers(workers)
     loaded = open_scenario(scenario)
     day = loaded.day()
-    is_every = site == "all" and "all" not in [str(candidate.name) for candidate in day.sites]
-    chosen = None if is_every else site_of(day, site)
-    another = None if other is None else open_scenario(other)
-    later = None if another is None else another.day()
-    remarks = tell((*loaded.remarks, *(another.remarks if another else ())))
+    is_all_sites = site == "all" and "all" not in [str(candidate.name) for candidate in day.sites]
+    site_index_option = None if is_all_sites else site_of(day, site)
+    other_scenario = None if other is None else open_scenario(other)
+    other_day = None if other_scenario is None else other_scenario.day()
+    warnings = tell((*loaded.remarks, *(other_scenario.remarks if other_scenario else ())))
     with shown(f"{loaded.name}, audit of {scheme}") as progress:
-        # The audits of these two schemes run their protocol themselves, so a fast plan is enough.
-        record = SCHEMES[scheme]
-        planning_scheme = "exchange" if record.uses_masking or record.uses_mpc else scheme
+        # The audits of masked and sealed run the protocol themselves, so a fast plan is enough.
+        scheme_record = SCHEMES[scheme]
+        planning_scheme = (
+            "exchange" if scheme_record.uses_masking or scheme_record.uses_mpc else scheme
+        )
         plan = plan_day(day, planning_scheme, None, progress)
-        is_seen = record.uses_mpc and plan.outcome.status is RunStatus.INFEASIBLE
-        if not plan.outcome.setpoints and not is_seen:
+        is_auditable_without_plan = (
+            scheme_record.uses_mpc and plan.outcome.status is RunStatus.INFEASIBLE
+        )
+        if not plan.outcome.setpoints and not is_auditable_without_plan:
             raise RunAborted(f"the day is {plan.outcome.status}: there is nothing to audit")
-        index = largest(day) if chosen is None else chosen
+        index = largest(day) if site_index_option is None else site_index_option
         trials = [
-            _Trial(plan, site_index, seed, scheme, later) for site_index in day.flexible if is_every
+            _Trial(plan, site_index, seed, scheme, other_day)
+            for site_index in day.flexible
+            if is_all_sites
         ]
-        result = None if is_every else _audit_trial(_Trial(plan, index, seed, scheme, later))
+        result = (
+            None if is_all_sites else _audit_trial(_Trial(plan, index, seed, scheme, other_day))
+        )
     if result is None:
-        return _audit_all(trials, workers, remarks, loaded.name, as_json=as_json)
-    summary = {**audit_summary(result), "remarks": remarks}
+        return _audit_all(trials, workers, warnings, loaded.name, as_json=as_json)
+    summary = {**audit_summary(result), "remarks": warnings}
     if as_json:
         click.echo(json.dumps(summary))
     else:
@@ -175,7 +186,7 @@ def audit(
 
 @dataclass(frozen=True)
 class _Trial:
-    """One site to attack."""
+    """The audit of one site; ``other_day`` serves the re-identification attack."""
 
     plan: DayPlan
     site: int
@@ -185,8 +196,8 @@ class _Trial:
 
 
 def _audit_trial(trial: _Trial) -> Audit:
-    draw = randomness_of(trial.seed)
-    return audited(trial.plan, trial.site, draw, trial.scheme, trial.later)
+    randomness = randomness_of(trial.seed)
+    return run_audit(trial.plan, trial.site, randomness, trial.scheme, trial.later)
 
 
 def _audit_all(
@@ -195,17 +206,17 @@ def _audit_all(
     """Audit every site with flexible devices in parallel, printing each result as it arrives."""
     summaries: dict[str, dict[str, Any]] = {}
     failed: dict[str, str] = {}
-    with counted(len(trials), "sites") as one_more:
-        for done in each(_audit_trial, [(str(trial.site), trial) for trial in trials], workers):
-            site = str(trials[0].plan.day.sites[int(done.name)].name)
-            if done.result is None:
-                failed[site] = done.fault
-                click.echo(f"{site} failed: {done.fault}", err=True)
+    with counted(len(trials), "sites") as advance:
+        for job in each(_audit_trial, [(str(trial.site), trial) for trial in trials], workers):
+            site = str(trials[0].plan.day.sites[int(job.name)].name)
+            if job.result is None:
+                failed[site] = job.fault
+                click.echo(f"{site} failed: {job.fault}", err=True)
             else:
-                summaries[site] = audit_summary(done.result)
+                summaries[site] = audit_summary(job.result)
                 if not as_json:
                     _show(summaries[site], name)
-            one_more()
+            advance()
     if as_json:
         names = [str(trial.plan.day.sites[trial.site].name) for trial in trials]
         output = {
@@ -219,19 +230,19 @@ def _audit_all(
 
 def _show(summary: dict[str, Any], name: str) -> None:
     table = Table(title=f"{name}: site {summary['site']} under {summary['scheme']}")
-    is_compared = any("baseline_error" in row for row in summary["recovered"])
-    guessed = ("error of a blind guess",) if is_compared else ()
-    for title in ("quantity", "role", "recovered", "largest error", *guessed, "how"):
+    has_baseline = any("baseline_error" in row for row in summary["recovered"])
+    baseline_column = ("error of a blind guess",) if has_baseline else ()
+    for title in ("quantity", "role", "recovered", "largest error", *baseline_column, "how"):
         is_text = title in ("quantity", "role", "how")
         table.add_column(title, justify="left" if is_text else "right")
     for row in summary["recovered"]:
-        blind = [_amount(row.get("baseline_error"), row["unit"])] if is_compared else []
+        baseline_cell = [_amount(row.get("baseline_error"), row["unit"])] if has_baseline else []
         table.add_row(
             _label(row["quantity"]) + (" (all options on)" if row["options"] else ""),
             _label(row["role"]),
             f"{100.0 * row['share_recovered']:.0f} %",
             _amount(row["max_error"], row["unit"]),
-            *blind,
+            *baseline_cell,
             row["how"] + (" (public by design)" if row.get("in_table") else ""),
         )
     console = plain_console()

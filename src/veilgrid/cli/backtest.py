@@ -45,13 +45,14 @@ MEMBERS_SHOWN = 20
 @click.option(
     "--risk",
     type=float,
-    help="Accepted share of intervals that break a network limit, e.g. 0.01; enables planning "
+    help="Accepted fraction of intervals that violate a network limit, e.g. 0.01; enables planning "
     "margins and operating envelopes.",
 )
 @click.option(
     "--community-price",
     metavar="PRICE",
-    help='Price of shared energy, e.g. "0.18 EUR/kWh". Default: the mean of buy and sell.',
+    help='Price of shared energy, e.g. "0.18 EUR/kWh". '
+    "Default: the mean of the grid's buy and sell prices.",
 )
 @click.option(
     "--forecasts",
@@ -73,13 +74,14 @@ MEMBERS_SHOWN = 20
 @click.option(
     "--out", type=click.Path(path_type=Path), help="Folder for the report and the tables."
 )
-@click.option("--seed", type=int, help="Accepted by every command; no result here is random.")
+@click.option("--seed", type=int, help="Ignored: this command uses no randomness.")
 @click.option("--json", "as_json", is_flag=True, help="Print one JSON object.")
 def backtest(scenario: str, out: Path | None, as_json: bool, **options: Any) -> None:
     """Replay the recorded days of SCENARIO without knowledge of the future.
 
     Each day is forecast from the past, planned, controlled in real time against the readings,
-    checked by AC power flow and billed. The default SCENARIO is the bundled street.
+    checked by AC power flow and billed. The default SCENARIO is the bundled `street`.
+    `veilgrid run --help` describes the schemes.
     """
     del options["seed"]
     if out is not None:
@@ -118,14 +120,14 @@ def _show(result: Backtest) -> None:
     console = Console(highlight=False, markup=False)
     console.print(f"{result.period.name}, {result.first_day} to {result.last_day}: {result.scheme}")
     console.print(f"{headline(result)}.", style="bold")
-    figures = Table(box=None, show_header=False)
+    key_results = Table(box=None, show_header=False)
     for fact in facts(result):
-        figures.add_row(fact.label, Text(fact.value), Text(fact.detail, style="dim"))
+        key_results.add_row(fact.label, Text(fact.value), Text(fact.detail, style="dim"))
     members = Table("member", box=None)
     for title in ("cost", "alone", "saving"):
         members.add_column(title, justify="right")
     for site in result.sites[:MEMBERS_SHOWN]:
         members.add_row(Text(site.site), *map(fixed, (site.cost, site.cost_alone, site.saving)))
-    console.print(figures, "", members)
+    console.print(key_results, "", members)
     if len(result.sites) > MEMBERS_SHOWN:
         console.print(f"and {len(result.sites) - MEMBERS_SHOWN} more members")

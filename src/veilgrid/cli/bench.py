@@ -1,4 +1,4 @@
-"""``veilgrid bench``: benchmarks against reference implementations in the same run [contract]."""
+"""``veilgrid bench``: benchmarks against reference implementations (peers) in the same run."""
 
 import json
 import sys
@@ -90,7 +90,7 @@ def dispatch(
     sites: str,
     schemes: str,
     timeout_s: float,
-    seed: int | None,  # noqa: ARG001 - part of the contract
+    seed: int | None,  # noqa: ARG001 - every command accepts --seed
     as_json: bool,
 ) -> int:
     """Benchmark coordination schemes on copies of a feeder against central optimisation."""
@@ -115,7 +115,7 @@ def dispatch(
 def mpc(
     growth: bool,
     update: Path | None,
-    seed: int | None,  # noqa: ARG001 - part of the contract
+    seed: int | None,  # noqa: ARG001 - every command accepts --seed
     as_json: bool,
 ) -> int:
     """Benchmark MPC primitives between processes over TLS against MPyC."""
@@ -154,15 +154,15 @@ def _growth(name: str, measure: Any, page: Path | None, as_json: bool) -> int:
 )
 @click.option("--seed", type=int, help="Ignored: the inputs are always the same.")
 @click.option("--json", "as_json", is_flag=True, help="Print one JSON object.")
-def growth_of_verbs(kinds: str, factors: str, seed: int | None, as_json: bool) -> int:  # noqa: ARG001 - contract
+def growth_of_verbs(kinds: str, factors: str, seed: int | None, as_json: bool) -> int:  # noqa: ARG001 - see --seed
     """Measure how the CPU time and memory of whole commands scale with their input."""
     from veilgrid.bench.commands import DEFAULT_SIZES, bench_growth
 
-    chosen = [kind.strip() for kind in kinds.split(",")]
+    workloads = [kind.strip() for kind in kinds.split(",")]
     sizes = [factor.strip() for factor in factors.split(",")]
     findings = [
         Finding("--kinds", f"{kind!r} is not measured", f"use {', '.join(DEFAULT_SIZES)}")
-        for kind in chosen
+        for kind in workloads
         if kind not in DEFAULT_SIZES
     ]
     findings += [
@@ -172,7 +172,7 @@ def growth_of_verbs(kinds: str, factors: str, seed: int | None, as_json: bool) -
     ]
     if findings:
         raise InputError(findings)
-    rows = bench_growth(chosen, [int(size) for size in sizes], _log)
+    rows = bench_growth(workloads, [int(size) for size in sizes], _log)
     columns = ("what", "processor_seconds", "memory_mb", "exponent", "memory_exponent")
     return _print("growth", rows, as_json, columns)
 
@@ -210,7 +210,7 @@ def ledger(
     operations: int,
     validators: int,
     engine: str,
-    seed: int | None,  # noqa: ARG001 - part of the contract
+    seed: int | None,  # noqa: ARG001 - every command accepts --seed
     as_json: bool,
 ) -> int:
     """Benchmark consensus between validators over TLS, with journals synced to disk."""
@@ -233,7 +233,7 @@ def ledger(
 )
 @click.option("--seed", type=int, help="Ignored: the fleet is always the same.")
 @click.option("--json", "as_json", is_flag=True, help="Print one JSON object.")
-def capacity(devices: int, seed: int | None, as_json: bool) -> int:  # noqa: ARG001 - contract
+def capacity(devices: int, seed: int | None, as_json: bool) -> int:  # noqa: ARG001 - see --seed
     """Benchmark a fleet's firm capacity and its incremental update between processes over TLS."""
     from veilgrid.bench.rounds import bench_capacity
 
@@ -246,7 +246,7 @@ def capacity(devices: int, seed: int | None, as_json: bool) -> int:  # noqa: ARG
     "--sources",
     default="1000,10000,100000",
     show_default=True,
-    help="Numbers of sources, comma-separated.",
+    help="Numbers of data sources, comma-separated.",
 )
 @click.option(
     "--growth",
@@ -264,7 +264,7 @@ def aggregate(
     sources: str,
     growth: bool,
     update: Path | None,
-    seed: int | None,  # noqa: ARG001 - part of the contract
+    seed: int | None,  # noqa: ARG001 - every command accepts --seed
     as_json: bool,
 ) -> int:
     """Benchmark weighted robust means between processes over TLS, in total and by phase."""
@@ -274,9 +274,9 @@ def aggregate(
     if growth or update:
         return _growth("rounds-growth", scaling_rounds, update, as_json)
     sizes = [size.strip() for size in sources.split(",")]
-    bad = [size for size in sizes if not size.isdecimal() or int(size) < 10]
-    if bad:
-        problem = f"{', '.join(map(repr, bad))} is not a number of sources of at least 10"
+    invalid = [size for size in sizes if not size.isdecimal() or int(size) < 10]
+    if invalid:
+        problem = f"{', '.join(map(repr, invalid))} is not a number of sources of at least 10"
         raise InputError([Finding("--sources", problem, "use 1000,100000")])
     columns = ("what", "ours", "peer", "ratio", "unit", "ours_megabytes", "rounds")
     return _print("aggregate", bench_aggregate(tuple(map(int, sizes))), as_json, columns)
@@ -288,14 +288,14 @@ def aggregate(
 )
 @click.option("--seed", type=int, help="Ignored: the orders are always the same.")
 @click.option("--json", "as_json", is_flag=True, help="Print one JSON object.")
-def market(orders: str, seed: int | None, as_json: bool) -> int:  # noqa: ARG001 - contract
+def market(orders: str, seed: int | None, as_json: bool) -> int:  # noqa: ARG001 - see --seed
     """Benchmark market clearing between processes over TLS."""
     from veilgrid.bench.rounds import bench_market
 
     sizes = [size.strip() for size in orders.split(",")]
-    bad = [size for size in sizes if not size.isdecimal() or int(size) < 2]
-    if bad:
-        problem = f"{', '.join(map(repr, bad))} is not a number of orders of at least 2"
+    invalid = [size for size in sizes if not size.isdecimal() or int(size) < 2]
+    if invalid:
+        problem = f"{', '.join(map(repr, invalid))} is not a number of orders of at least 2"
         raise InputError([Finding("--orders", problem, "use 5000,100000")])
     columns = ("what", "ours", "peer", "ratio", "unit", "ours_megabytes", "rounds")
     return _print("market", bench_market(tuple(map(int, sizes))), as_json, columns)
@@ -346,10 +346,10 @@ def sealed(
     delay_ms: str,
     delay_by: str,
     timeout_s: float,
-    seed: int | None,  # noqa: ARG001 - part of the contract
+    seed: int | None,  # noqa: ARG001 - every command accepts --seed
     as_json: bool,
 ) -> int:
-    """Benchmark the sealed scheme between processes over TLS against schemes that see the data."""
+    """Benchmark the sealed (MPC) scheme over TLS against schemes that compute on cleartext."""
     from veilgrid.bench.latency import round_trips
     from veilgrid.bench.sealed import bench_sealed
 

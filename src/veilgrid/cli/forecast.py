@@ -31,31 +31,31 @@ from veilgrid.scenario.folders import save_files
     type=click.Path(path_type=Path),
     help="New folder for the tables. Default: the scenario's name and the date.",
 )
-@click.option("--seed", type=int, help="Accepted by every command; no result here is random.")
+@click.option("--seed", type=int, help="Ignored: this command uses no randomness.")
 @click.option("--json", "as_json", is_flag=True, help="Print one JSON object.")
 def forecast(scenario: str, out: Path | None, as_json: bool, **options: Any) -> None:
     """Forecast loads and generation from the meter history in SCENARIO.
 
-    The result is a scenario folder that veilgrid run can plan, and a table of quantiles.
+    The result is a scenario folder that `veilgrid run` can plan, and a table of quantiles.
     """
     del options["seed"]
     result = forecast_day(scenario, **options)
-    expected = result.outlook.scenario
+    forecast_scenario = result.outlook.scenario
     files = result.files()
     quantiles = files.pop(QUANTILE_FILE)
-    folder = save_files(files, out or Path(Path(expected.name).name))
+    folder = save_files(files, out or Path(Path(forecast_scenario.name).name))
     (folder / QUANTILE_FILE).parent.mkdir()
     (folder / QUANTILE_FILE).write_bytes(quantiles)
-    warnings, horizon = tell(result.warnings), expected.horizon
+    warnings, horizon = tell(result.warnings), forecast_scenario.horizon
     if as_json:
-        answer = {
+        output = {
             "scenario": str(folder),
             "quantiles": str(folder / QUANTILE_FILE),
             "start": horizon.start,
             "interval_count": horizon.interval_count,
             "warnings": warnings,
         }
-        click.echo(json.dumps(answer))
+        click.echo(json.dumps(output))
         return
     click.echo(f"Forecast of {horizon.minutes / 60:g} hours from {horizon.start}: {folder}")
     click.echo(f"next: veilgrid run {folder}", err=True)

@@ -1,4 +1,4 @@
-"""``veilgrid import``: a scenario folder from another format."""
+"""``veilgrid import``: convert a SimBench or pandapower network into a scenario folder."""
 
 import json
 import sys
@@ -29,9 +29,7 @@ def _shared_options(command: Command) -> Command:
     """Add the options that both formats take."""
     for option in (
         click.option("--json", "as_json", is_flag=True, help="Print one JSON object."),
-        click.option(
-            "--seed", type=int, help="Accepted by every command; no result here is random."
-        ),
+        click.option("--seed", type=int, help="Ignored: this command uses no randomness."),
         click.option(
             "--sell", type=float, help="Flat price for export, per MWh. Default: half of --buy."
         ),
@@ -43,7 +41,7 @@ def _shared_options(command: Command) -> Command:
         click.option(
             "--out",
             type=click.Path(path_type=Path),
-            help="New folder for the scenario. Default: its name, in this folder.",
+            help="New folder for the scenario. Default: its name, in the current folder.",
         ),
     ):
         command = option(command)
@@ -61,17 +59,17 @@ def _shared_options(command: Command) -> Command:
 def simbench(
     code: str, day: str, last_day: str | None, days: int | None, as_json: bool, **options: Any
 ) -> None:
-    """Import the SimBench grid CODE, e.g. 1-MV-rural--2-sw, with the profiles of a range of days.
+    """Import the SimBench grid CODE with the profiles of a range of days.
 
-    Needs the extra: pip install "veilgrid[simbench]".
+    An example of a CODE is 1-MV-rural--2-sw. Needs the extra: pip install "veilgrid[simbench]".
     """
 
     def build() -> list[Scenario]:
-        choices = _choices(options["name"] or f"{code}-{day}", options)
+        settings = _choices(options["name"] or f"{code}-{day}", options)
         if last_day is not None and days is not None:
             raise InputError([Finding("option --to", "is given with --days", "use one of them")])
         count = days or (1 if last_day is None else days_in_range(day, last_day))
-        return [from_simbench(open_simbench(code), day, day_count=count, choices=choices)]
+        return [from_simbench(open_simbench(code), day, day_count=count, choices=settings)]
 
     _run(build, options["out"], as_json)
 
@@ -95,7 +93,7 @@ def simbench(
 def pandapower(
     net: Path, profiles: Path | None, time_zone: str, as_json: bool, **options: Any
 ) -> None:
-    """Import the pandapower net NET, a JSON file; its one operating point fills 24 hours.
+    """Import the pandapower net NET, a JSON file; its operating point is held for 24 hours.
 
     With --profiles, loads and static generators vary as the tables say; others stay constant.
 
@@ -104,14 +102,14 @@ def pandapower(
     """
 
     def build() -> list[Scenario]:
-        opened = read_net(_contents(net).decode("utf-8", errors="replace"))
+        network = read_net(_contents(net).decode("utf-8", errors="replace"))
         choices = _choices(options["name"] or net.stem, options)
         if profiles is None:
-            return all_from_pandapower(opened, choices)
+            return all_from_pandapower(network, choices)
         files = sorted(profiles.iterdir()) if profiles.is_dir() else [profiles]
         contents = {file.name: _contents(file) for file in files if not file.is_dir()}
-        series, horizon, notes = read_profiles(opened, contents, time_zone)
-        scenarios = all_from_pandapower(opened, replace(choices, profiles=series, horizon=horizon))
+        series, horizon, notes = read_profiles(network, contents, time_zone)
+        scenarios = all_from_pandapower(network, replace(choices, profiles=series, horizon=horizon))
         return [
             replace(scenario, remarks=(*notes.remarks, *scenario.remarks)) for scenario in scenarios
         ]
@@ -138,9 +136,9 @@ def _choices(name: str, options: dict[str, Any]) -> ImportChoices:
 
 
 def _run(build: Callable[[], list[Scenario]], out: Path | None, as_json: bool) -> None:
-    """Import, write a folder for each scenario and say what was simplified.
+    """Import the scenarios, write a folder for each, and warn about simplifications.
 
-    Several scenarios are folders side by side: ``out-1``, ``out-2`` and so on. An error ends the
+    Several scenarios go into sibling folders: ``out-1``, ``out-2`` and so on. An error ends the
     program with its own exit code.
     """
     try:
@@ -156,14 +154,14 @@ def _run(build: Callable[[], list[Scenario]], out: Path | None, as_json: bool) -
             click.echo(json.dumps({"scenario": None, "scenarios": [], "findings": _listed(errors)}))
         click.echo(f"error: {error}", err=True)
         sys.exit(error.exit_code)
-    remarks = tuple(
+    warnings = tuple(
         dict.fromkeys(finding for scenario in scenarios for finding in scenario.remarks)
     )
-    tell(remarks)
+    tell(warnings)
     if as_json:
         paths = [str(folder) for folder in folders]
-        answer = {"scenario": paths[0], "scenarios": paths, "findings": _listed(remarks)}
-        click.echo(json.dumps(answer))
+        output = {"scenario": paths[0], "scenarios": paths, "findings": _listed(warnings)}
+        click.echo(json.dumps(output))
         return
     for scenario, folder in zip(scenarios, folders, strict=True):
         network, horizon = scenario.network, scenario.horizon

@@ -1,4 +1,4 @@
-"""``veilgrid new``: a small scenario folder to start from."""
+"""``veilgrid new``: write a small example scenario folder for the user to edit."""
 
 import json
 from datetime import date, datetime, timedelta
@@ -27,14 +27,14 @@ Examples:
 @click.option(
     "--time-zone", default="Europe/Berlin", show_default=True, help="Time zone of the scenario."
 )
-@click.option("--seed", type=int, help="Accepted by every command; it has no effect here.")
+@click.option("--seed", type=int, help="Ignored: this command uses no randomness.")
 @click.option("--json", "as_json", is_flag=True, help="Print one JSON object.")
 def new(
     kind: str,
     folder: Path,
     day: str | None,
     time_zone: str,
-    seed: int | None,  # noqa: ARG001 - part of the contract
+    seed: int | None,  # noqa: ARG001 - every command accepts --seed
     as_json: bool,
 ) -> None:
     """Write a small example scenario into the new FOLDER, to be edited by hand.
@@ -43,22 +43,24 @@ def new(
     cables are unknown. A street has six homes behind a low-voltage transformer, and a feeder has
     five sites at 20 kV. All tables are in kW and local times.
     """
-    chosen = _day(day, time_zone)
+    planned_day = _day(day, time_zone)
     name = folder.absolute().name
     texts = files_of(
         TEMPLATES[kind],
         name=json.dumps(name, ensure_ascii=False)[1:-1],
         folder=str(folder),
-        day=chosen.isoformat(),
+        day=planned_day.isoformat(),
         time_zone=time_zone,
     )
     files = {file: text.encode() for file, text in texts.items()}
     Scenario.from_files(files)
     target = save_files(files, folder)
     if as_json:
-        click.echo(json.dumps({"scenario": str(target), "kind": kind, "day": chosen.isoformat()}))
+        click.echo(
+            json.dumps({"scenario": str(target), "kind": kind, "day": planned_day.isoformat()})
+        )
         return
-    click.echo(f"{target}: a {kind} with {len(TEMPLATES[kind].load_kw)} customers on {chosen}")
+    click.echo(f"{target}: a {kind} with {len(TEMPLATES[kind].load_kw)} customers on {planned_day}")
     click.echo(f"next: veilgrid run {folder}; {folder}/README.md explains the files")
 
 
@@ -68,7 +70,7 @@ def _day(text: str | None, time_zone: str) -> date:
         zone = ZoneInfo(time_zone)
     except (ZoneInfoNotFoundError, ValueError, OSError) as error:
         advice = suggest_name(time_zone, available_timezones()) or "e.g. Europe/Berlin"
-        problem = f"is {time_zone!r}, no such zone is known"
+        problem = f"is {time_zone!r}, which is not a known time zone"
         raise InputError([Finding("option --time-zone", problem, advice)]) from error
     if text is None:
         return datetime.now(zone).date() + timedelta(days=1)
@@ -76,5 +78,5 @@ def _day(text: str | None, time_zone: str) -> date:
         return date.fromisoformat(text)
     except ValueError as error:
         raise InputError(
-            [Finding("option --day", f"is {text!r}, no date", "e.g. 2026-05-04")]
+            [Finding("option --day", f"is {text!r}, which is not a date", "e.g. 2026-05-04")]
         ) from error

@@ -18,20 +18,20 @@ LINE_INTERVAL_S = 5.0
 
 @contextmanager
 def shown(title: str) -> Iterator[ProgressSink]:
-    """Show iterations as they come; Ctrl-C once raises :class:`Interrupted` at the next one."""
+    """Yield a callback that shows each iteration and raises :class:`Interrupted` after Ctrl-C."""
     console = plain_console(stderr=True)
     is_stop_requested = False
 
     def request_stop() -> None:
         nonlocal is_stop_requested
         is_stop_requested = True
-        console.print("stopping after this iteration; Ctrl-C again to drop the run")
+        console.print("stopping after this iteration; Ctrl-C again to discard the run")
 
     status: Status | None = console.status(Text(title)) if console.is_terminal else None
-    last = time.monotonic()
+    last_line_s = time.monotonic()
 
     def sink(entry: Progress) -> None:
-        nonlocal last
+        nonlocal last_line_s
         primal = f"primal {entry.primal:.1e}, " if math.isfinite(entry.primal) else ""
         text = (
             f"{title}: iteration {entry.iteration}, {primal}"
@@ -39,8 +39,8 @@ def shown(title: str) -> Iterator[ProgressSink]:
         )
         if status is not None:
             status.update(Text(text))
-        elif time.monotonic() - last > LINE_INTERVAL_S:
-            last = time.monotonic()
+        elif time.monotonic() - last_line_s > LINE_INTERVAL_S:
+            last_line_s = time.monotonic()
             console.print(text, highlight=False)
         if is_stop_requested:
             raise Interrupted

@@ -1,4 +1,8 @@
-"""``veilgrid run``: plan one day, or consecutive days, on one network."""
+"""``veilgrid run``: plan one day, or consecutive days, on one network.
+
+A *sealed* day is planned under secure multi-party computation (MPC). Its participants keep journals
+next to the results folder, from which ``--resume`` continues an interrupted run.
+"""
 
 import itertools
 import json
@@ -45,6 +49,17 @@ from veilgrid.secret import randomness_of
 _DEFAULT_SCHEME = "exchange"
 _COORDINATIONS = ("neighbour", "exchange", "published")
 _EXAMPLES = """\b
+Schemes:
+  alone             each site optimises by itself; the baseline of savings
+  central           one operator solves the whole optimal power flow
+  ledger            central, with all data on a BFT ledger
+  exchange          exchange ADMM with a coordinator that sees net demands
+  neighbour         exchange, with an estimate of peer-to-peer traffic
+  neighbour-ledger  neighbour, with all data on a BFT ledger
+  masked            exchange, with obfuscated problems solved by third parties
+  sealed            exchange under secure multi-party computation (MPC)
+
+\b
 Examples:
   veilgrid run
   veilgrid run --scheme sealed --out runs/today
@@ -60,8 +75,8 @@ _REPORTED_HELP = (
     "--each, a subfolder named after a feeder holds that feeder's reports."
 )
 _ALONE_HELP = (
-    "Baseline of the savings: each site alone at the tariff, or alone within the limits of the "
-    "network. Default: tariff."
+    "Stand-alone baseline for the savings: each site optimises by itself at the grid tariff, "
+    "ignoring the network's limits (tariff) or within them (network). Default: tariff."
 )
 _RESUME_HELP = "Resume an interrupted run in the folder --out; finished days are kept."
 _EACH_HELP = (
@@ -73,12 +88,15 @@ _EACH_HELP = (
 @click.command(epilog=_EXAMPLES)
 @click.argument("scenarios", nargs=-1, metavar="[SCENARIO]...")
 @click.option(
-    "--scheme", type=click.Choice(list(SCHEMES)), help="Planning scheme. Default: exchange."
+    "--scheme",
+    type=click.Choice(list(SCHEMES)),
+    help="Coordination scheme; see the list below. Default: exchange.",
 )
 @click.option(
     "--coordination",
     type=click.Choice(_COORDINATIONS),
-    help="ADMM variant; published is consensus ADMM along the edges. Default: the scheme's.",
+    help="ADMM variant; published is the consensus ADMM of Sun 2024, with one consensus "
+    "constraint per branch. Default: the scheme's own variant.",
 )
 @click.option("--out", type=click.Path(path_type=Path), help="Folder for results and report.")
 @click.option("--resume", "is_resumed", is_flag=True, help=_RESUME_HELP)
@@ -114,9 +132,9 @@ def run(
     names = scenarios or (BUNDLED_DAY,)
 
     def options_for(scheme: str | None) -> RunOptions:
-        chosen, variant = _resolve_scheme(scheme, coordination)
+        scheme_name, variant = _resolve_scheme(scheme, coordination)
         return RunOptions(
-            scheme=chosen,
+            scheme=scheme_name,
             coordination=variant,
             is_energy_kept=is_energy_kept,
             is_best_effort=is_best_effort,
@@ -128,8 +146,9 @@ def run(
         from veilgrid.cli.planning.run_each import run_each
 
         workers, options = Workers(jobs=jobs, cluster=cluster), options_for(scheme)
-        flags = {"is_resumed": is_resumed, "as_json": as_json}
-        return run_each(names, out, workers, options, reported=reported, **flags)
+        return run_each(
+            names, out, workers, options, reported=reported, is_resumed=is_resumed, as_json=as_json
+        )
     _check_sequential(jobs, cluster)
     days = _open_all(names, is_best_effort=is_best_effort)
     if reported is not None:
@@ -150,40 +169,42 @@ def _run_days(
     as_json: bool,
 ) -> int:
     """Plan consecutive days, write and print their results, and return the exit code."""
-    chosen = options.scheme
+    scheme = options.scheme
     for scenario in opened:
         options.check_size(scenario)
     check_result_folders(targets)
-    _check_resumable(targets, chosen, is_resumed=is_resumed)
+    _check_resumable(targets, scheme, is_resumed=is_resumed)
     print_warnings_of_days(opened)
     summaries: list[Summary] = []
-    warm: object = None
-    last: DayEnd | None = None
+    warm_start: object = None
+    previous_end: DayEnd | None = None
     for index, from_files in enumerate(opened):
         target = targets[index] if targets else None
         scenario = (
-            last.continued_by(from_files, is_energy_kept=options.is_energy_kept)
-            if last
+            previous_end.continued_by(from_files, is_energy_kept=options.is_energy_kept)
+            if previous_end
             else from_files
         )
         tell(scenario.remarks[len(from_files.remarks) :])
         record = None
         if is_resumed and target is not None:
-            dropped = {"aborted", "infeasible"} if options.is_best_effort else {"aborted"}
-            record = _finished_earlier(target, scenario, chosen, options.coordination, dropped)
+            rerun_statuses = {"aborted", "infeasible"} if options.is_best_effort else {"aborted"}
+            record = _finished_earlier(
+                target, scenario, scheme, options.coordination, rerun_statuses
+            )
         if record is None:
-            _explain_cold_start(scenario, chosen, warm, is_first=not summaries)
+            _explain_cold_start(scenario, scheme, warm_start, is_first=not summaries)
             task = _DayTask(scenario, options, target, is_resumed)
-            plan, record = _plan_and_write(task, warm, as_json=as_json)
-            warm = plan.outcome.warm
+            plan, record = _plan_and_write(task, warm_start, as_json=as_json)
+            warm_start = plan.outcome.warm
         summaries.append(record.summary)
-        last = DayEnd.of(scenario, record.tables.devices, record.tables.buses)
+        previous_end = DayEnd.of(scenario, record.tables.devices, record.tables.buses)
         if record.summary["status"] == "aborted":
             break
     if as_json:
-        click.echo(json.dumps(summaries[0] if len(opened) == 1 else _totals(chosen, summaries)))
+        click.echo(json.dumps(summaries[0] if len(opened) == 1 else _totals(scheme, summaries)))
     elif len(opened) > 1:
-        show_totals(_totals(chosen, summaries), opened[0].currency)
+        show_totals(_totals(scheme, summaries), opened[0].currency)
     return 0 if all(_is_successful(summary) for summary in summaries) else 1
 
 
@@ -209,9 +230,11 @@ class _DayTask:
 def _plan_and_write(task: _DayTask, warm: object, *, as_json: bool) -> tuple[DayPlan, RunRecord]:
     """Plan a day, then write and print it. A sealed day stays resumable until it is written."""
     scenario, target, options = task.scenario, task.target, task.options
-    randomness, where, is_kept = randomness_of(options.seed), None, False
+    randomness, report_path, is_resumable = randomness_of(options.seed), None, False
     with ExitStack() as stack:
-        more: dict[str, Any] = {"start": warm}
+        # Keywords of plan_day: "drive" runs the MPC participants as separate processes, and
+        # "life" holds the journals from which they resume in this process.
+        solver_options: dict[str, Any] = {"start": warm}
         is_sealed = SCHEMES[options.scheme].uses_mpc
         for line in shortcomings(scenario.day()) if is_sealed else ():
             notify(line)
@@ -221,26 +244,33 @@ def _plan_and_write(task: _DayTask, warm: object, *, as_json: bool) -> tuple[Day
             from veilgrid.deploy.local.resume import drop, kept, resume_hint
             from veilgrid.deploy.local.sealed import ProcessSolver
         if is_sealed and target is not None:
-            flags = {"is_resumed": task.is_resumed, "is_by_processes": options.seed is None}
-            flags["is_alone_in_network"] = options.is_alone_in_network
-            unfinished = stack.enter_context(kept(target, scenario, randomness, notify, **flags))
+            journals = kept(
+                target,
+                scenario,
+                randomness,
+                notify,
+                is_resumed=task.is_resumed,
+                is_by_processes=options.seed is None,
+                is_alone_in_network=options.is_alone_in_network,
+            )
+            unfinished = stack.enter_context(journals)
             if unfinished.is_by_processes:
-                more["drive"] = unfinished.drive()
+                solver_options["drive"] = unfinished.drive()
             else:
-                more["life"] = unfinished.incarnation()
+                solver_options["life"] = unfinished.incarnation()
         elif is_sealed and options.seed is None:
-            more["drive"] = ProcessSolver(tell=notify)
-        plan, summary = plan_with_progress(scenario, options, randomness, **more)
+            solver_options["drive"] = ProcessSolver(tell=notify)
+        plan, summary = plan_with_progress(scenario, options, randomness, **solver_options)
         record = record_of(plan, scenario, summary)
         if target is not None:
-            where = write_run(target, record)
+            report_path = write_run(target, record)
             write_ledger(plan.ledger, target)
-            is_kept = is_sealed and summary["status"] == "aborted"
-    if target is not None and is_sealed and not is_kept:
+            is_resumable = is_sealed and summary["status"] == "aborted"
+    if target is not None and is_sealed and not is_resumable:
         drop(target)
     if not as_json:
-        show_day(scenario, summary, where)
-    if is_kept and target is not None:
+        show_day(scenario, summary, report_path)
+    if is_resumable and target is not None:
         click.echo(resume_hint(target), err=True)
     return plan, record
 
@@ -248,7 +278,7 @@ def _plan_and_write(task: _DayTask, warm: object, *, as_json: bool) -> tuple[Day
 def _finished_earlier(
     target: Path, scenario: Scenario, scheme: str, coordination: str | None, dropped: set[str]
 ) -> RunRecord | None:
-    """Return the result of an earlier run of the same day, unless its status is ``dropped``."""
+    """Return the result of an earlier run of the same day, unless its status calls for a rerun."""
     record = finished(target, scenario, scheme, coordination)
     if record is not None and record.summary.get("status") in dropped:
         return None
@@ -288,21 +318,21 @@ def _explain_cold_start(scenario: Scenario, scheme: str, warm: object, *, is_fir
     if isinstance(warm, Start):
         reason = warm.misfit(scenario.day()) or ""
     if reason:
-        click.echo(f"{scenario.name} begins anew: {reason}", err=True)
+        click.echo(f"{scenario.name} is not warm-started: {reason}", err=True)
 
 
 def _result_folders(out: Path | None, days: list[Scenario]) -> list[Path]:
     """Return each day's results folder; several days get subfolders of ``out``.
 
-    A scenario's name is untrusted input, so it is sanitised and cannot lead out of ``out``.
+    A scenario's name is untrusted input, so it is sanitised and cannot escape ``out``.
     """
     if out is None or len(days) == 1:
         return [] if out is None else [out]
     names: list[str] = []
     for day in days:
-        plain = re.sub(r"[^\w .+-]", "-", day.name).strip(". ") or "day"
-        counts = (f"-{count}" if count > 1 else "" for count in itertools.count(1))
-        names.append(next(plain + count for count in counts if plain + count not in names))
+        stem = re.sub(r"[^\w .+-]", "-", day.name).strip(". ") or "day"
+        suffixes = (f"-{suffix}" if suffix > 1 else "" for suffix in itertools.count(1))
+        names.append(next(stem + suffix for suffix in suffixes if stem + suffix not in names))
     return [out / name for name in names]
 
 
@@ -310,53 +340,58 @@ def _resolve_scheme(scheme: str | None, coordination: str | None) -> tuple[str, 
     """Return the scheme, and the coordination if it differs from the scheme's default."""
     if coordination is None:
         return scheme or _DEFAULT_SCHEME, None
-    chosen = scheme or ("exchange" if coordination == "exchange" else "neighbour")
-    if coordination == (SCHEMES[chosen].coordination if SCHEMES[chosen].variants else chosen):
-        return chosen, None
-    if coordination not in SCHEMES[chosen].variants:
-        known = list(SCHEMES[chosen].variants)
+    scheme_name = scheme or ("exchange" if coordination == "exchange" else "neighbour")
+    if coordination == (
+        SCHEMES[scheme_name].coordination if SCHEMES[scheme_name].variants else scheme_name
+    ):
+        return scheme_name, None
+    if coordination not in SCHEMES[scheme_name].variants:
+        variants = list(SCHEMES[scheme_name].variants)
         raise InputError(
             [
                 Finding(
                     "--coordination",
-                    f"is {coordination}, but scheme {chosen} has its own",
-                    f"leave it out, or use {' or '.join(known)}" if known else "leave it out",
+                    f"is {coordination}, which the scheme {scheme_name} does not support",
+                    f"leave it out, or use {' or '.join(variants)}" if variants else "leave it out",
                 )
             ]
         )
-    return chosen, coordination
+    return scheme_name, coordination
 
 
 def _open_all(names: tuple[str, ...], *, is_best_effort: bool) -> list[Scenario]:
     """Open all scenarios, or raise the errors of all of them at once."""
-    opened, findings = [], []
+    scenarios, findings = [], []
     for name in names:
         try:
-            opened.append(open_scenario(name, best_effort=is_best_effort))
+            scenarios.append(open_scenario(name, best_effort=is_best_effort))
         except InputError as error:
-            several = len(names) > 1
+            has_several = len(names) > 1
             findings += [
                 Finding(
-                    f"{name}: {f.where}" if several and f.where != name else f.where,
-                    f.problem,
-                    f.advice,
+                    f"{name}: {finding.where}"
+                    if has_several and finding.where != name
+                    else finding.where,
+                    finding.problem,
+                    finding.advice,
                 )
-                for f in error.findings
+                for finding in error.findings
             ]
     if findings:
         raise InputError(findings)
-    return opened
+    return scenarios
 
 
 def _totals(scheme: str, summaries: list[Summary]) -> Summary:
+    """Return the JSON object of several days: their totals and each day's summary."""
     costs = [day["cost"] for day in summaries]
-    alone = sum(day["cost_alone"] for day in summaries)
+    cost_alone = sum(day["cost_alone"] for day in summaries)
     cost = None if None in costs else sum(costs)
     return {
         "scheme": scheme,
         "status": next((d["status"] for d in summaries if d["status"] != "converged"), "converged"),
         "cost": cost,
-        "cost_alone": alone,
+        "cost_alone": cost_alone,
         "saving_percent": saving_percent(cost, [day["cost_alone"] for day in summaries]),
         "iterations": sum(day["iterations"] for day in summaries),
         "seconds": sum(day["seconds"] for day in summaries),

@@ -1,4 +1,9 @@
-"""``veilgrid simulate``: run a masked day on a simulated network with faults [masked 10]."""
+"""``veilgrid simulate``: run a masked day on a simulated network with faults [masked 10].
+
+Under the masked scheme, sites send obfuscated ADMM subproblems to third-party solvers (*workers*),
+and the validators of a BFT ledger check the solutions. The *agreement* is the day's public
+configuration, which lists all participants.
+"""
 
 import json
 import secrets
@@ -53,9 +58,9 @@ def simulate(
 ) -> int:
     """Simulate a day of SCENARIO under the masked scheme, with injected faults.
 
-    Sites, workers, validators and the operator run their production code. The network, the clocks,
-    crashes and Byzantine participants are simulated. The same seed and faults always give the same
-    run.
+    The sites, the third-party solvers (workers), the ledger's validators and the operator run their
+    production code. The network, the clocks, crashes and Byzantine participants are simulated. The
+    same seed and faults always give the same run.
     """
     workers = Workers(jobs=jobs, cluster=cluster)
     check_workers(workers)
@@ -69,16 +74,16 @@ def simulate(
         raise InputError(
             [Finding(scenario, "has no flexible devices", "there is nothing to simulate")]
         )
-    remarks = tell(loaded.remarks)
-    chosen = secrets.randbits(31) if seed is None else seed
+    warnings = tell(loaded.remarks)
+    first_seed = secrets.randbits(31) if seed is None else seed
     if not as_json:
-        click.echo(f"seed {chosen}: simulating {len(nodes)} processes", err=True)
+        click.echo(f"seed {first_seed}: simulating {len(nodes)} processes", err=True)
     if runs > 1:
-        several = [_Trial(day, chosen + offset, faults) for offset in range(runs)]
-        return _simulate_all(several, workers, remarks, as_json=as_json)
-    result = _simulate_trial(_Trial(day, chosen, faults))
+        trials = [_Trial(day, first_seed + offset, faults) for offset in range(runs)]
+        return _simulate_all(trials, workers, warnings, as_json=as_json)
+    result = _simulate_trial(_Trial(day, first_seed, faults))
     if as_json:
-        click.echo(json.dumps({**_summary(result, faults), "remarks": remarks}))
+        click.echo(json.dumps({**_summary(result, faults), "remarks": warnings}))
     else:
         _show(result, loaded.currency)
     return 0 if _is_successful(result) else 1
@@ -96,9 +101,9 @@ class _Trial:
 def _simulate_trial(trial: _Trial) -> SimulatedDay:
     faults, attest = trial.faults, None
     if faults.attested:
-        wrong = {entry.node: entry.kind for entry in faults.evidence}
+        invalid_evidence = {entry.node: entry.kind for entry in faults.evidence}
         validators = agreement_for(trial.day, faults).validators
-        attest = simulate_attestation(wrong, validators, trial.seed)
+        attest = simulate_attestation(invalid_evidence, validators, trial.seed)
     return simulate_day(trial.day, trial.seed, faults, attest=attest)
 
 
@@ -111,26 +116,26 @@ def _simulate_all(
 ) -> int:
     """Simulate days in parallel and list the seeds of those that failed."""
     summaries: dict[str, dict[str, Any]] = {}
-    unwanted: dict[str, str] = {}
-    with counted(len(trials), "simulated days") as one_more:
-        for done in each(_simulate_trial, [(str(trial.seed), trial) for trial in trials], workers):
-            if done.result is None:
-                unwanted[done.name] = done.fault
+    failures: dict[str, str] = {}
+    with counted(len(trials), "simulated days") as advance:
+        for job in each(_simulate_trial, [(str(trial.seed), trial) for trial in trials], workers):
+            if job.result is None:
+                failures[job.name] = job.fault
             else:
-                summaries[done.name] = _summary(done.result, trials[0].faults)
-                if not _is_successful(done.result):
-                    unwanted[done.name] = "; ".join([done.result.outcome, *done.result.violations])
-            one_more()
+                summaries[job.name] = _summary(job.result, trials[0].faults)
+                if not _is_successful(job.result):
+                    failures[job.name] = "; ".join([job.result.outcome, *job.result.violations])
+            advance()
     ordered = [summaries[str(trial.seed)] for trial in trials if str(trial.seed) in summaries]
     if as_json:
-        click.echo(json.dumps({"runs": ordered, "unwanted": unwanted, "remarks": remarks}))
+        click.echo(json.dumps({"runs": ordered, "unwanted": failures, "remarks": remarks}))
     else:
         click.echo(
-            f"{len(trials) - len(unwanted)} of {len(trials)} days converged without a violation"
+            f"{len(trials) - len(failures)} of {len(trials)} days converged without a violation"
         )
-        for seed, why in unwanted.items():
-            click.echo(f"--seed {seed}: {why}")
-    return 1 if unwanted else 0
+        for seed, reason in failures.items():
+            click.echo(f"--seed {seed}: {reason}")
+    return 1 if failures else 0
 
 
 def _faults(path: Path | None) -> Faults:
@@ -172,8 +177,8 @@ def _show(simulated: SimulatedDay, currency: str) -> None:
         click.echo(f"iterations  {result.iterations}, {result.steps} steps on the ledger")
         click.echo(f"excluded    {', '.join(result.excluded) or 'nobody'}")
         click.echo(f"replaced    {', '.join(dict.fromkeys(result.dropped_workers)) or 'nobody'}")
-    for node, why in simulated.refused.items():
-        click.echo(f"refused     {node}: {why}")
+    for node, reason in simulated.refused.items():
+        click.echo(f"refused     {node}: {reason}")
     click.echo(f"events      {simulated.step_count}, {simulated.crash_count} crashes")
     click.echo(f"digest      {simulated.digest}")
     for violation in simulated.violations:

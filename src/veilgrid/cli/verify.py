@@ -1,4 +1,4 @@
-"""``veilgrid verify``: check statements, ledger exports and attestation offline [ledger 6.3]."""
+"""``veilgrid verify``: check billing statements, ledger exports and attestation [ledger 6.3]."""
 
 import json
 from pathlib import Path
@@ -88,8 +88,11 @@ def _digest(text: str | None) -> bytes | None:
 @click.option("--nonce", help="Nonce of the attestation challenge, in hex.")
 @click.option("--report-data", help="Expected report data in hex, instead of key and nonce.")
 @click.option("--now", help="Time at which the evidence must be valid, ISO 8601. Default: now.")
-@click.option("--ledger", help="Expected name of the ledger: digest of its first configuration.")
-@click.option("--seed", type=int, help="Accepted by every command; it has no effect here.")
+@click.option(
+    "--ledger",
+    help="Expected identifier of the ledger: the digest of its genesis configuration, in hex.",
+)
+@click.option("--seed", type=int, help="Ignored: this command uses no randomness.")
 @click.option("--json", "as_json", is_flag=True, help="Print one JSON object.")
 def verify(
     export: Path | None,
@@ -107,12 +110,12 @@ def verify(
     report_data: str | None,
     now: str | None,
     ledger: str | None,
-    seed: int | None,  # noqa: ARG001 - part of the contract
+    seed: int | None,  # noqa: ARG001 - every command accepts --seed
     as_json: bool,
 ) -> int:
-    """Check a statement, a ledger export with proofs, or attestation evidence, offline.
+    """Verify a billing statement, a ledger export with proofs, or attestation evidence, offline.
 
-    FILE is the JSON file of a member's statement, or a ledger export.
+    FILE is the JSON file of a member's billing statement, or a ledger export.
     """
     from veilgrid.cli.deploy import verify_attestation
 
@@ -172,7 +175,7 @@ def verify(
 
 
 def _is_statement(path: Path) -> bool:
-    """Return whether a file is meant as a statement.
+    """Return whether a file claims to be a billing statement.
 
     Raises
     ------
@@ -210,4 +213,6 @@ def _print(report: dict[str, object], is_name_unknown: bool) -> None:
     for proof in report["proofs"]:  # type: ignore[attr-defined]
         click.echo(f"proof {proof['path']}: {'; '.join(proof['problems']) or 'holds'}")
     if is_name_unknown:
-        click.echo("compare the ledger's name with one that you trust, or pass it with --ledger")
+        click.echo(
+            "compare the ledger's identifier with one that you trust, or pass it with --ledger"
+        )

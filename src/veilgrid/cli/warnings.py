@@ -12,20 +12,20 @@ from veilgrid.scenario.scenario import Scenario
 def tell(remarks: Iterable[Finding]) -> list[str]:
     """Print each warning once, and return the lines for the JSON key ``remarks``.
 
-    Standard output stays free for the answer, so this serves with and without ``--json``.
+    Standard output is reserved for the result, so this works with and without ``--json``.
     """
-    lines = list(dict.fromkeys(str(remark) for remark in remarks))
+    lines = list(dict.fromkeys(str(warning) for warning in remarks))
     for line in lines:
-        click.echo(escape_controls(f"remark: {line}"), err=True)
+        click.echo(escape_controls(f"warning: {line}"), err=True)
     return lines
 
 
 def print_warnings_of_days(days: Sequence[Scenario]) -> None:
     """Print the warnings of several days, naming the days unless all have the warning."""
-    owners: dict[str, list[str]] = {}
+    days_by_warning: dict[str, list[str]] = {}
     for day in days:
-        for line in dict.fromkeys(str(remark) for remark in day.remarks):
-            owners.setdefault(line, []).append(day.name)
-    for line, names in owners.items():
+        for line in dict.fromkeys(str(warning) for warning in day.remarks):
+            days_by_warning.setdefault(line, []).append(day.name)
+    for line, names in days_by_warning.items():
         prefix = "" if len(names) == len(days) else f"{', '.join(names)}: "
-        click.echo(escape_controls(f"remark: {prefix}{line}"), err=True)
+        click.echo(escape_controls(f"warning: {prefix}{line}"), err=True)

@@ -32,7 +32,7 @@ def counted(total: int, noun: str) -> Iterator[Callable[[], None]]:
     )
 
     console = Console(stderr=True)
-    began = last = time.monotonic()
+    start_s = last_line_s = time.monotonic()
     done = 0
     columns = (TextColumn(noun), BarColumn(), MofNCompleteColumn(), TimeRemainingColumn())
     with Progress(
@@ -40,17 +40,19 @@ def counted(total: int, noun: str) -> Iterator[Callable[[], None]]:
     ) as bar:
         task = bar.add_task(noun, total=total)
 
-        def one_more() -> None:
-            nonlocal done, last
+        def advance() -> None:
+            nonlocal done, last_line_s
             done += 1
             bar.advance(task)
             now = time.monotonic()
-            if not console.is_terminal and now - last > LINE_INTERVAL_S and done < total:
-                last = now
-                left = (now - began) / done * (total - done)
-                click.echo(f"{done} of {total} {noun}, about {_duration(left)} left", err=True)
+            if not console.is_terminal and now - last_line_s > LINE_INTERVAL_S and done < total:
+                last_line_s = now
+                remaining_s = (now - start_s) / done * (total - done)
+                click.echo(
+                    f"{done} of {total} {noun}, about {_duration(remaining_s)} left", err=True
+                )
 
-        yield one_more
+        yield advance
 
 
 @contextmanager
@@ -60,14 +62,14 @@ def stages(title: str) -> Iterator[Callable[[str], None]]:
     from rich.text import Text
 
     console = Console(stderr=True)
-    last = time.monotonic()
+    last_line_s = time.monotonic()
 
     def set_stage(text: str) -> None:
-        nonlocal last
+        nonlocal last_line_s
         if console.is_terminal:
             status.update(Text(f"{title}: {text}"))
-        elif time.monotonic() - last > LINE_INTERVAL_S:
-            last = time.monotonic()
+        elif time.monotonic() - last_line_s > LINE_INTERVAL_S:
+            last_line_s = time.monotonic()
             click.echo(f"{title}: {text}", err=True)
 
     with console.status(Text(title)) as status:

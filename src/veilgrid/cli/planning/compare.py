@@ -51,7 +51,10 @@ _SETPOINTS_MAX = 10_000
     "large day.",
 )
 @click.option(
-    "--attacks/--no-attacks", "is_attacked", default=True, help="Attack each scheme. Default: yes."
+    "--attacks/--no-attacks",
+    "is_attacked",
+    default=True,
+    help="Run the attacks of `veilgrid attack` against each scheme. Default: yes.",
 )
 @click.option("--best-effort", "is_best_effort", is_flag=True, help=BEST_EFFORT_HELP)
 @click.option("--out", type=click.Path(path_type=Path), help="Folder for results and reports.")
@@ -69,20 +72,23 @@ def compare(
     seed: int | None,
     as_json: bool,
 ) -> int:
-    """Plan one SCENARIO under several schemes and compare the results."""
+    """Plan one SCENARIO under several schemes and compare the results.
+
+    `veilgrid run --help` describes the schemes.
+    """
     workers = Workers(jobs=jobs, cluster=cluster)
     check_workers(workers)
     requested = None if schemes is None else _parse_schemes(schemes)
-    opened = open_scenario(scenario, best_effort=is_best_effort)
-    names = requested or _default_schemes(opened)
+    loaded = open_scenario(scenario, best_effort=is_best_effort)
+    names = requested or _default_schemes(loaded)
     for name in names:
-        RunOptions(scheme=name).check_size(opened)
+        RunOptions(scheme=name).check_size(loaded)
     check_result_folders([] if out is None else [out / name for name in names])
-    left_out = [name for name in SCHEMES if name not in names] if requested is None else []
-    _list_skipped(left_out)
-    remarks = tell(opened.remarks)
+    skipped = [name for name in SCHEMES if name not in names] if requested is None else []
+    _list_skipped(skipped)
+    warnings = tell(loaded.remarks)
     trials = [
-        _Trial(opened, name, seed, is_attacked and name in names, is_best_effort)
+        _Trial(loaded, name, seed, is_attacked and name in names, is_best_effort)
         for name in dict.fromkeys([*names, "central"])
     ]
     results: dict[str, _SchemeResult] = {}
@@ -90,7 +96,7 @@ def compare(
         results[name] = result
         if name in names:
             count = len(set(results) & set(names))
-            show_finished(result.record.summary, f"{count} of {len(names)}", opened.currency)
+            show_finished(result.record.summary, f"{count} of {len(names)}", loaded.currency)
             if out is not None:
                 write_run(out / name, result.record)
                 write_ledger(result.ledger, out / name)
@@ -100,11 +106,11 @@ def compare(
     for row in rows:
         row["gap_percent"] = _gap_percent(row["cost"], optimum)
     comparison = {
-        "scenario": opened.name,
-        "currency": opened.currency,
+        "scenario": loaded.name,
+        "currency": loaded.currency,
         "schemes": rows,
-        "left_out": left_out,
-        "remarks": remarks,
+        "left_out": skipped,
+        "remarks": warnings,
     }
     if out is not None:
         write_page(out / "compare.html", render_compare(comparison))
@@ -142,10 +148,10 @@ def _run_trials(trials: list[_Trial], workers: Workers) -> Iterator[tuple[str, _
     if workers == Workers():
         yield from ((trial.scheme, _run_trial(trial)) for trial in trials)
         return
-    for done in each(_run_trial_silently, [(trial.scheme, trial) for trial in trials], workers):
-        if done.result is None:
-            raise RunAborted(f"{done.name}: {done.fault}; nothing was compared")
-        yield done.name, done.result
+    for job in each(_run_trial_silently, [(trial.scheme, trial) for trial in trials], workers):
+        if job.result is None:
+            raise RunAborted(f"{job.name}: {job.fault}; nothing was compared")
+        yield job.name, job.result
 
 
 def _run_trial(trial: _Trial) -> _SchemeResult:
@@ -155,10 +161,11 @@ def _run_trial(trial: _Trial) -> _SchemeResult:
 
     scheme, scenario = trial.scheme, trial.scenario
     randomness = randomness_of(trial.seed)
-    is_apart = SCHEMES[scheme].uses_mpc and trial.seed is None
-    more = {"drive": ProcessSolver(tell=notify)} if is_apart else {}
+    uses_processes = SCHEMES[scheme].uses_mpc and trial.seed is None
+    # The keyword "drive" of plan_day runs the MPC participants as separate processes.
+    solver_options = {"drive": ProcessSolver(tell=notify)} if uses_processes else {}
     options = RunOptions(scheme=scheme, is_best_effort=trial.is_best_effort)
-    plan, summary = plan_with_progress(scenario, options, randomness, **more)
+    plan, summary = plan_with_progress(scenario, options, randomness, **solver_options)
     if summary["status"] == "aborted":
         raise RunAborted(f"stopped by Ctrl-C during {scheme}; nothing was compared")
     if trial.is_attacked:
@@ -175,7 +182,7 @@ def _run_trial_silently(trial: _Trial) -> _SchemeResult:
 def _gap_percent(cost: float | None, optimum: float | None) -> float | None:
     """Return the gap to the optimum in per cent; ``None`` if it is undefined.
 
-    Below :data:`TURNOVER_MIN` the optimum is no more than rounding.
+    An optimum below :data:`TURNOVER_MIN` is only rounding noise, so it is not divided by.
     """
     if cost is None or optimum is None or abs(optimum) < TURNOVER_MIN:
         return None
@@ -193,7 +200,7 @@ def _parse_schemes(text: str) -> list[str]:
         advice = f"use all, or some of {list(SCHEMES)}"
         raise InputError(
             [
-                Finding("--schemes", f"{name or 'nothing'} is no scheme", advice)
+                Finding("--schemes", f"{name or 'an empty list'} is not a known scheme", advice)
                 for name in (unknown or [""])
             ]
         )
@@ -201,7 +208,7 @@ def _parse_schemes(text: str) -> list[str]:
 
 
 def _default_schemes(scenario: Scenario) -> list[str]:
-    """Return all schemes, on a large day without the slow ones."""
+    """Return all schemes, except the slow ones if the day is large."""
     day = scenario.day()
     count = sum(len(day.sites[index].linear) for index in day.flexible)
     return [name for name in SCHEMES if count <= _SETPOINTS_MAX or not SCHEMES[name].slow_because]

@@ -10,19 +10,19 @@ from veilgrid.report.results import (
     write_report,
 )
 
-_REPORT_SEED_HELP = "Accepted by every command; it has no effect here."
+_REPORT_SEED_HELP = "Ignored: this command uses no randomness."
 
 
 @click.command()
 @click.argument("run_folder", metavar="RUN", type=click.Path(path_type=Path))
 @click.option("--seed", type=int, help=_REPORT_SEED_HELP)
 @click.option("--json", "as_json", is_flag=True, help="Print one JSON object.")
-def report(run_folder: Path, seed: int | None, as_json: bool) -> int:  # noqa: ARG001 - contract
+def report(run_folder: Path, seed: int | None, as_json: bool) -> int:  # noqa: ARG001 - see --seed
     """Render the report of RUN again; RUN is the --out folder of an earlier run."""
     path = write_report(run_folder)
-    remarks = json.loads((run_folder / SUMMARY).read_text(encoding="utf-8")).get("remarks", [])
-    for remark in remarks:
-        click.echo(f"remark: {remark}", err=True)
-    output = {"path": str(path), "remarks": remarks}
+    warnings = json.loads((run_folder / SUMMARY).read_text(encoding="utf-8")).get("remarks", [])
+    for warning in warnings:
+        click.echo(f"warning: {warning}", err=True)
+    output = {"path": str(path), "remarks": warnings}
     click.echo(json.dumps(output) if as_json else f"report: {path}")
     return 0

@@ -1,4 +1,4 @@
-"""``veilgrid run --each``: many feeders side by side, on this machine or on a Dask cluster."""
+"""``veilgrid run --each``: plan many feeders in parallel, on this machine or on a Dask cluster."""
 
 import json
 from collections.abc import Iterable, Mapping, Sequence
@@ -60,9 +60,12 @@ def run_each(
         click.echo(json.dumps(summary))
     else:
         _show(summary, out)
-    is_sound = all_days["is_sound"].eq(True) | (not is_joint(options.scheme))
-    is_wanted = all_days["status"].eq("converged") & all_days["is_certified"].eq(True) & is_sound
-    return outcome.exit_code or (0 if bool(is_wanted.all()) and not outcome.failed else 1)
+    # The column is_sound says whether a plan passed the AC power flow check.
+    passed_ac_check = all_days["is_sound"].eq(True) | (not is_joint(options.scheme))
+    is_successful = (
+        all_days["status"].eq("converged") & all_days["is_certified"].eq(True) & passed_ac_check
+    )
+    return outcome.exit_code or (0 if bool(is_successful.all()) and not outcome.failed else 1)
 
 
 @dataclass
@@ -84,19 +87,19 @@ def _plan_all(
     *,
     is_resumed: bool,
 ) -> None:
-    """Plan feeders, given as name, days and further fields, and store each result at once."""
+    """Plan the feeders, each a name, its days and its options, and store each result at once."""
     digests: dict[str, str] = {}
     with counted(count, "feeders") as advance:
 
         def tasks() -> Iterable[tuple[str, Feeder]]:
-            for name, paths, more in feeders:
+            for name, paths, fields in feeders:
                 try:
                     files = {day: files_in(path) for day, path in paths.items()}
                 except OSError as error:
                     outcome.failed[name] = f"cannot be read: {error.strerror or error}"
                     advance()
                     continue
-                feeder = Feeder(name=name, days=files, **more)
+                feeder = Feeder(name=name, days=files, **fields)
                 digests[name] = feeder.digest
                 if is_resumed and results.has(name, digests[name]):
                     outcome.finished.add(name)
@@ -180,4 +183,4 @@ def _show(summary: Mapping[str, Any], out: Path) -> None:
         if rows:
             more = f" and {len(rows) - 5} more" if len(rows) > 5 else ""
             click.echo(f"{title}: {', '.join(rows[:5])}{more}")
-    click.echo(f"report: {out / PAGE} (tables beside it, as Parquet data sets)")
+    click.echo(f"report: {out / PAGE} (the tables are Parquet data sets in the same folder)")

@@ -22,13 +22,14 @@ from veilgrid.report.summary import (
 from veilgrid.scenario.scenario import Scenario
 from veilgrid.secret import Randomness
 
-SEED_HELP = "Seed of keys, masks and shares, if the scheme has any. Plans do not depend on it."
-
-
-BEST_EFFORT_HELP = "If not every need can be met, minimise the shortfall and report it."
+SEED_HELP = (
+    "Seed for keys, masks and secret shares, if the scheme has any. Plans do not depend on it."
+)
+BEST_EFFORT_HELP = "If the day is infeasible, minimise the unserved demand and report it."
 
 
 def notify(line: str) -> None:
+    """Print a line on standard error."""
     click.echo(line, err=True)
 
 
@@ -53,20 +54,24 @@ def write_ledger(ledger: bytes, folder: Path) -> None:
 def plan_with_progress(
     scenario: Scenario, options: RunOptions, randomness: Randomness, **more: Any
 ) -> tuple[DayPlan, Summary]:
-    """Plan a day while showing progress; ``more`` is passed to ``plan_day``."""
+    """Plan a day while showing progress; further keywords are passed to ``plan_day``.
+
+    The keyword ``drive``, if present, runs the MPC participants as separate processes. The JSON key
+    ``apart`` records whether that was the case.
+    """
     scheme = options.scheme
     if SCHEMES[scheme].uses_mpc:
         count = len(scenario.network.buses)
-        notify(f"{scenario.name}: {count} sites share their bids with three parties")
+        notify(f"{scenario.name}: {count} sites secret-share their bids among three parties")
         if "drive" not in more:
             notify(
                 "with --seed all participants run in one process, so that the run can be repeated"
             )
     with shown(f"{scenario.name}, {scheme}") as progress:
-        begin = time.perf_counter()
-        plan, lacking = options.plan(scenario, progress=progress, randomness=randomness, **more)
-        seconds = time.perf_counter() - begin
-    summary = summary_of(plan, scenario, seconds, options.coordination, lacking)
+        start_s = time.perf_counter()
+        plan, shortfalls = options.plan(scenario, progress=progress, randomness=randomness, **more)
+        seconds = time.perf_counter() - start_s
+    summary = summary_of(plan, scenario, seconds, options.coordination, shortfalls)
     if SCHEMES[scheme].uses_mpc:
         summary["apart"] = "drive" in more
     return plan, summary

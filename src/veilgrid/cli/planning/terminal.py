@@ -1,4 +1,9 @@
-"""The terminal output of ``run`` and ``compare``, in 80 columns and in the report's wording."""
+"""The terminal output of ``run`` and ``compare``, in 80 columns and in the report's wording.
+
+A summary is the JSON object of ``veilgrid run --json``. Under the MPC scheme, its key ``opened``
+holds the publicly revealed outputs, and ``apart`` says whether the parties were separate processes.
+The key ``exposed`` describes which role sees which data.
+"""
 
 from pathlib import Path
 
@@ -44,32 +49,36 @@ def _facts(scenario: Scenario, summary: Summary) -> list[text.Fact]:
             check_text.ac_check(summary, *common_limits(scenario.network)),
         )
         facts += [check for check in checks if check is not None]
-    electrical = summary.get("opened", {}).get("electrical")
-    if electrical:
+    power_flow = summary.get("opened", {}).get("electrical")
+    if power_flow:
         facts.append(
-            text.Fact(label="AC power flow (under MPC)", value=_describe_mpc_power_flow(electrical))
+            text.Fact(label="AC power flow (under MPC)", value=_describe_mpc_power_flow(power_flow))
         )
     if summary["replans"]:
-        times = len(summary["replans"])
-        value = f"{times} time{'s' if times > 1 else ''}"
+        replan_count = len(summary["replans"])
+        value = f"{replan_count} time{'s' if replan_count > 1 else ''}"
         detail = "the first plan failed the AC power flow; voltages now stay up to "
         detail += f"{summary['margin_pu']:.5f} pu from their limits"
         facts.append(text.Fact(label="Planned again", value=value, detail=detail))
     facts.append(text.Fact(label="Who sees what", value=summary["exposed"]))
     if uses_mpc(summary["scheme"]):
-        by = _IN_PROCESSES if summary.get("apart") else _IN_ONE_PROCESS
-        facts.append(text.Fact(label="Execution mode", value=by))
+        mode = _IN_PROCESSES if summary.get("apart") else _IN_ONE_PROCESS
+        facts.append(text.Fact(label="Execution mode", value=mode))
     return facts
 
 
 def _describe_mpc_power_flow(electrical: Summary) -> str:
-    """Describe the result of the AC power flow under MPC."""
+    """Describe the result of the AC power flow under MPC.
+
+    ``low``, ``high`` and ``over`` list undervoltages, overvoltages and overloads. ``untried`` lists
+    the flows that are too large to be evaluated, and ``moving`` counts unconverged voltages.
+    """
     if electrical.get("untried"):
         return f"not computed: {len(electrical['untried'])} flows are far beyond their range"
-    beyond = sum(len(electrical[kind]) for kind in ("low", "high", "over"))
-    verdict = "passed" if not beyond else f"{beyond} limits exceeded"
+    violation_count = sum(len(electrical[kind]) for kind in ("low", "high", "over"))
+    verdict = "passed" if not violation_count else f"{violation_count} limits exceeded"
     if electrical["moving"]:
-        verdict = f"{electrical['moving']} voltages have not settled"
+        verdict = f"{electrical['moving']} voltages have not converged"
     return f"{verdict}, voltages {electrical['vm_min_pu']:.4f} to {electrical['vm_max_pu']:.4f} pu"
 
 
@@ -96,8 +105,8 @@ def show_totals(totals: Summary, currency: str) -> None:
     """Print the total cost and saving of several days."""
     days = totals["days"]
     if totals["cost"] is None:
-        lacking = [day["scenario"] for day in days if day["cost"] is None]
-        click.echo(f"{len(days)} days, without a plan: {', '.join(lacking)}")
+        without_plan = [day["scenario"] for day in days if day["cost"] is None]
+        click.echo(f"{len(days)} days, without a plan: {', '.join(without_plan)}")
         return
     saved, percent = totals["cost_alone"] - totals["cost"], totals["saving_percent"]
     share = "" if percent is None else f" ({percent:.2f} %)"
@@ -110,8 +119,10 @@ def show_totals(totals: Summary, currency: str) -> None:
 def show_finished(summary: Summary, number: str, currency: str) -> None:
     """Print on stderr that a scheme has finished, with its result."""
     cost = "no plan" if summary["cost"] is None else f"{summary['cost']:,.2f} {currency}"
-    ends = [f"{attack['case']} {attack['outcome']}" for attack in summary.get("attacks", ())]
-    phrases = [summary["status"], cost, f"{summary['seconds']:.1f} s", *ends]
+    attack_outcomes = [
+        f"{attack['case']} {attack['outcome']}" for attack in summary.get("attacks", ())
+    ]
+    phrases = [summary["status"], cost, f"{summary['seconds']:.1f} s", *attack_outcomes]
     click.echo(f"{number}, {summary['scheme']}: {', '.join(phrases)}", err=True)
 
 
@@ -121,8 +132,8 @@ def show_comparison(comparison: Summary) -> None:
 
     currency = comparison["currency"]
     table = Table(title=f"{comparison['scenario']}: cost and saving in {currency}")
-    for title in ("scheme", "cost", "saved", "above best", "time", "ended"):
-        table.add_column(title, justify="left" if title in ("scheme", "ended") else "right")
+    for title in ("scheme", "cost", "saved", "above best", "time", "status"):
+        table.add_column(title, justify="left" if title in ("scheme", "status") else "right")
 
     def cell(value: float | None, form: str, unit: str = "") -> str:
         return "-" if value is None else format(value, f"z{form}") + unit
