@@ -10,6 +10,7 @@ import numpy as np
 import pytest
 
 from veilgrid import open_scenario, plan_day
+from veilgrid.coordination.storage_kernel import compile_storage_kernel, solve_storage
 from veilgrid.kernels import Kernel
 
 UNNEEDED = (
@@ -94,3 +95,9 @@ def test_the_processes_of_a_member_do_not_import_large_libraries_that_they_do_no
         [sys.executable, "-c", program], capture_output=True, text=True, timeout=300, check=True
     )
     assert unneeded.isdisjoint(done.stdout.split())
+
+
+def test_compiling_the_storage_kernel_in_advance_covers_the_calls_of_a_day() -> None:
+    compile_storage_kernel()
+    plan_day(open_scenario("street"))
+    assert len(solve_storage.compiled.signatures) == 1

@@ -5,7 +5,7 @@ pump with thermal storage. The site may also have generators and a contract with
 :func:`form_of` determines whether a site qualifies. All other sites use the general QP solver
 (:mod:`veilgrid.coordination.site_step`).
 
-The *kernel* is the dynamic program in :mod:`veilgrid.coordination._storage_kernel`. A site's
+The *kernel* is the dynamic program in :mod:`veilgrid.coordination.storage_kernel`. A site's
 variables come in *groups*, one per device quantity with one variable per interval, and a
 :class:`Span` gives the position of a group.
 """
@@ -16,7 +16,7 @@ from typing import NamedTuple
 
 import numpy as np
 
-from veilgrid.coordination._storage_kernel import Stores, solve_storage
+from veilgrid.coordination.storage_kernel import Stores, solve_storage
 from veilgrid.grid.devices import (
     Battery,
     ElectricVehicleCharger,

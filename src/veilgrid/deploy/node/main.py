@@ -24,6 +24,7 @@ from veilgrid.deploy.daily.operator import BulletinService, Pause
 from veilgrid.deploy.daily.store import announced_deployment, membership_changes, settings_for_run
 from veilgrid.deploy.daily.transport import serving
 from veilgrid.deploy.day_files import at_gate_closure, store_plan, tariff_warnings
+from veilgrid.deploy.deployment_file import MPC_SCHEMES
 from veilgrid.deploy.gate_closure import Turn, following, present
 from veilgrid.deploy.node.health import StatusRegistry
 from veilgrid.deploy.node.imbalance_settlement import settling_in_background
@@ -218,6 +219,10 @@ class DailyRunner:
         for number in (signal.SIGTERM, signal.SIGINT):
             signal.signal(number, lambda *_: self._stopped.set())
         settings = self._read()
+        if settings.me.role == "site" and settings.deployment.scheme in MPC_SCHEMES:
+            from veilgrid.coordination.storage_kernel import compile_storage_kernel
+
+            compile_storage_kernel()
         is_publisher = settings.deployment.bulletin_port and settings.me.role == "operator"
         with (
             serving(settings, self._service.respond) if is_publisher else contextlib.nullcontext(),

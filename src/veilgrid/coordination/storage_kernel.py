@@ -359,3 +359,12 @@ solve_storage = Kernel(
     helper_options={"_nrt": False},  # They create no arrays, and counting references is slow.
     nogil=True,
 )
+
+
+def compile_storage_kernel() -> None:
+    """Compile the kernel now, so that compiling does not count against a protocol's timeout."""
+    by_interval, by_generator = np.zeros((0, 1)), np.zeros((0, 1, 1))
+    stores = Stores(
+        *(by_generator if name.startswith("produce") else by_interval for name in Stores._fields)
+    )
+    solve_storage.compiled(stores, by_interval, by_interval, by_interval)
