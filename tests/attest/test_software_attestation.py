@@ -229,3 +229,15 @@ def test_the_measurement_tells_versions_of_the_package_apart() -> None:
     assert len(measure_package()) == 48
     assert measure_package() == measure_package()
     assert SoftwareProvider(Secret(ROOT)).measurement == measure_package()
+
+
+def test_the_measurement_ignores_other_installed_packages(tmp_path, monkeypatch) -> None:
+    module = tmp_path / "veilgrid" / "attest" / "software.py"
+    module.parent.mkdir(parents=True)
+    module.write_text("version = 1")
+    monkeypatch.setattr("veilgrid.attest.software.__file__", str(module))
+    before = measure_package()
+    (tmp_path / "other_package.py").write_text("version = 1")
+    assert measure_package() == before
+    module.write_text("version = 2")
+    assert measure_package() != before

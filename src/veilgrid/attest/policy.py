@@ -1,6 +1,7 @@
 """The attestation policy: a TOML file whose defaults are strict [attestation 4]."""
 
 import re
+import tomllib
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Final
@@ -117,7 +118,7 @@ def parse_policy(text: str, name: str) -> Policy:
     """Read a policy from TOML text; see :func:`read_policy`."""
     policy = load(text, Policy, name)
     findings = list(_validate_policy(policy, name))
-    if "format" not in text:
+    if "format" not in tomllib.loads(text):
         findings.append(Finding(f"{name}, key format", "is missing", f"add format = {FORMAT}"))
     if findings:
         raise ConfigError(findings)

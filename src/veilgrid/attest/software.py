@@ -215,7 +215,7 @@ def measure_package() -> bytes:
 
     It identifies a version but protects nothing, since it can be changed along with the files.
     """
-    folder = Path(__file__).parents[2]
+    folder = Path(__file__).parents[1]
     digest = hashlib.sha384(b"veilgrid package 1\x00")
     for path in sorted(folder.rglob("*.py")):
         name = path.relative_to(folder).as_posix().encode()

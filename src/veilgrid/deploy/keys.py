@@ -154,7 +154,7 @@ class KeyFolder:
             self._issue(authority, entry, valid_days)
         return [entry.node for entry in selected]
 
-    def rotate_signatures(self, nodes: Sequence[str]) -> list[str]:
+    def rotate_signatures(self, nodes: Sequence[str], valid_days: float = VALID_DAYS) -> list[str]:
         """Give processes new signing keys and certificates, and update the membership file.
 
         Raises
@@ -192,6 +192,7 @@ class KeyFolder:
                 self.keys,
                 entry.node,
                 entry.role,
+                valid_days=valid_days,
                 verify_key=signer.verify_key,
                 password=self._password(entry.node),
                 trusted=self._trusted_authorities(),

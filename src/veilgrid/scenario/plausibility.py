@@ -263,7 +263,8 @@ def _check_loads(file: str, values: Floats, network: Network, reading: PartialSc
         median_load = float(np.median(size[size > 0.0])) if np.any(size > 0.0) else 0.0
         spikes: Integers = np.flatnonzero((size > SPIKE * median_load) & (size > 0.5 * total))
         if len(above):
-            problem = f"is {load[above[0]]:g} MW, more than any site has at this voltage, {limit:g}"
+            value = f"{load[above[0]]:g} {'Mvar' if file == 'load_q_mvar.csv' else 'MW'}"
+            problem = f"is {value}, more than any site has at this voltage, {limit:g}"
             location = reading.at(file, int(above[0]), str(bus.name))
             reading.notes.fault(
                 location, problem + format_more_rows(len(above) - 1), _unit_advice(file, reading)

@@ -140,7 +140,7 @@ def align_rows(table: Table, horizon: Horizon, timing: Timing, notes: Notes) -> 
     if not role:
         problem = "is missing: the rows cannot be assigned to intervals"
         advice = timing.advice('number the intervals from 0, give times, or write time = "COLUMN"')
-        notes.fault(f"{table.file} row 1, column interval", problem, advice)
+        notes.fault(table.at(table.head, "interval"), problem, advice)
         return None
     texts = _cells(table, timing, role)
     if role == "interval":
@@ -219,9 +219,8 @@ def _place_numbered_by_day(
     problem = f"counts periods of {length} minutes from {first_number:g} on each day"
     notes.remark(f"{table.file} column {timing.columns['interval']}", problem)
     rows = _sort_rows(midnights + (numbers - first_number) * length)
-    return _place(
-        table, "date", days, rows, errors, horizon, replace(timing, has_starts=True), notes
-    )
+    timing.has_starts = True  # The caller reads ``covered`` from this object.
+    return _place(table, "date", days, rows, errors, horizon, timing, notes)
 
 
 def _sort_rows(times: Floats, at: Integers | None = None, ends: Floats | None = None) -> _Rows:

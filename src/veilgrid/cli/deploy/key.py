@@ -97,7 +97,7 @@ def rotate(
         advice = "a new signing key is a new identity: do it for one process at a time"
         raise InputError([Finding("NODE", "is missing for --signature", advice)])
     keys = KeyFolder.open(folder)
-    rotated = keys.rotate_signatures(nodes) if signature else keys.rotate(nodes, valid_days)
+    rotated = (keys.rotate_signatures if signature else keys.rotate)(nodes, valid_days)
     bundles = write_bundles(folder) if requests_in(folder) else []
     if as_json:
         click.echo(json.dumps({"rotated": rotated, "signature": signature}))

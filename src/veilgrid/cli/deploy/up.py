@@ -45,7 +45,11 @@ from veilgrid.scenario import BUNDLED_DAY
     help="For a deployment that plans daily: plan this many days now, without waiting for gate "
     "closure.",
 )
-@click.option("--once", is_flag=True, help="Exit when the day is planned; implied by --json.")
+@click.option(
+    "--once",
+    is_flag=True,
+    help="Exit when the day is planned; implied by --json, except for a deployment.",
+)
 @click.option("--seed", type=int, help="Ignored: runs of real processes are not reproducible.")
 @click.option(
     "--json", "as_json", is_flag=True, help="Print one JSON object once all processes have started."
@@ -81,6 +85,8 @@ def up(
       veilgrid up my-grid
     """
     if is_deployment(Path(scenario)):
+        if as_json:
+            click.echo("warning: --json is ignored; the plans are written as JSON files", err=True)
         arguments = [
             "--out",
             str(out or results_folder(Path(scenario))),

@@ -55,7 +55,7 @@ def charge_columns(
         if name in known or not (mentions_soc or (candidates and set(words) & set(MEGAWATT_HOURS))):
             continue
         location, interpretation = (
-            f"{table.file} row 1, column {name}",
+            f"{table.file} row {table.head}, column {name}",
             _interpret(table, name, words, candidates),
         )
         interpretations[name] = None

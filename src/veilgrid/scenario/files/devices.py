@@ -154,7 +154,9 @@ def read_device_rows(reading: PartialScenario) -> None:
             reading.devices.append((row, values))
         first_line.setdefault(name, row.line)
     for column, kind in missing_columns.items():
-        notes.fault(f"{table.file} row 1, column {column}", f"is missing, a {kind} needs it")
+        notes.fault(
+            f"{table.file} row {table.head}, column {column}", f"is missing, a {kind} needs it"
+        )
 
 
 def _parse_cell(
