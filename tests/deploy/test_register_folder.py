@@ -128,20 +128,22 @@ def test_an_owner_may_change_every_number_but_not_the_public_structure(folder: P
     edit(folder / "sites" / "site-2" / "scenario.toml", 'name = "six-bus"', 'name = "other"')
     told = refused(folder)
     for part in (
-        "bus farm: other than registered: which devices have a quadratic cost",
-        "tariff.csv, column buy: other than registered in interval 3",
-        "it is called 'other', the registered day 'six-bus'",
+        "bus farm: differs from the public parameters: which devices have a quadratic cost",
+        "tariff.csv, column buy: differs from the public parameters in interval 3",
+        "its name is 'other', but 'six-bus' in the public parameters",
     ):
         assert part in told, told
     lines = [line for line in devices.read_text().splitlines() if "battery" not in line]
     devices.write_text("\n".join(lines) + "\n")
-    assert "bus village: other than registered: number or kinds of devices" in refused(folder)
+    assert "bus village: differs from the public parameters: number or kinds of devices" in refused(
+        folder
+    )
 
 
 @pytest.mark.parametrize(
     ("old", "new", "part"),
     [
-        ("base_mva = 1", "base_mva = 10", "base_mva is 10, in the register 1"),
+        ("base_mva = 1", "base_mva = 10", "base_mva is 10, but 1 in the public parameters"),
         ("interval_count = 24", "interval_count = 23", "interval"),
     ],
 )
@@ -169,7 +171,11 @@ def test_missing_files_that_the_membership_file_names_are_reported(folder: Path)
 def test_an_invalid_parameter_file_is_reported() -> None:
     fresh = Registered.of(veilgrid.open_scenario("six-bus"))
     other = msgspec.msgpack.encode([2, "six-bus", 1.0, b""])
-    for octets, part in ((b"", "no register"), (b"\xc1", "no register"), (other, "format 2")):
+    for octets, part in (
+        (b"", "is not a file of public"),
+        (b"\xc1", "is not a file of public"),
+        (other, "format 2"),
+    ):
         with pytest.raises(InputError, match=part):
             Registered.read(octets, "register.day")
     again = Registered.read(fresh.octets(), "register.day")
