@@ -140,7 +140,7 @@ def test_a_file_that_no_longer_changes_is_not_sent(
         ("12:00,3", None, 3),
         ('12:00,"1,234"', None, "ends with 1,234: thousands or a decimal comma? Write a point"),
         ('12:00,"0,234"', None, 0.234),
-        ("3,2", None, "may end with entry number or two; put ; between cells, or write a point"),
+        ("3,2", None, "may end with one number or two; put ; between cells, or write a point"),
         ("<html>", "power", "is not JSON"),
     ],
 )
