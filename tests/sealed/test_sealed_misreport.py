@@ -69,10 +69,14 @@ def test_a_site_behind_a_limit_gains_by_asking_for_more(tool: ModuleType) -> Non
     assert result.confirm(best) == pytest.approx(best.gain, abs=0.05)  # type: ignore[attr-defined]
 
 
-def axes_of(searcher: ModuleType, hunt: object) -> tuple[object, ...]:
+def axes_of(searcher: ModuleType, search: object) -> tuple[object, ...]:
     """Return all dimensions in which a site can misreport at once."""
-    site, tariff = hunt.site, hunt.study.tariff  # type: ignore[attr-defined]
-    return (*searcher.asks(site, tariff), *searcher.offers(site), *searcher.loads(site))
+    site, tariff = search.site, search.study.tariff  # type: ignore[attr-defined]
+    return (
+        *searcher.markup_axes(site, tariff),
+        *searcher.capacity_axes(site),
+        *searcher.load_axes(site),
+    )
 
 
 @pytest.mark.parametrize("rule", ["tariff", "agreed"])
@@ -80,13 +84,13 @@ def test_no_search_gains_where_nobody_moves_a_price(
     tool: ModuleType, searcher: ModuleType, rule: str
 ) -> None:
     """This includes hidden load, which costs the same either way at a single tariff."""
-    hunt = searcher.Hunt(study(tool, flat(small())), GAS)
-    axes = axes_of(searcher, hunt)
+    search = searcher.BidSearch(study(tool, flat(small())), GAS)
+    axes = axes_of(searcher, search)
     assert {axis.name for axis in axes} == {"gas p asks", "gas p offers", "load bid"}  # type: ignore[attr-defined]
-    result = hunt.best(axes, rule, [], 60)
-    assert hunt.count > 20
+    result = search.best(axes, rule, [], 60)
+    assert search.count > 20
     assert result.gains[rule] < 1e-5
-    assert min(attempt.gains[rule] for attempt in hunt.tries.values()) < -0.1, (
+    assert min(attempt.gains[rule] for attempt in search.evaluations.values()) < -0.1, (
         "some bids cost money"
     )
 
@@ -95,13 +99,13 @@ def test_a_search_gains_where_the_best_of_eight_loses(
     tool: ModuleType, searcher: ModuleType
 ) -> None:
     case_study = study(tool, flat(small(rating=0.45)))
-    hunt = searcher.Hunt(case_study, GAS)
+    search = searcher.BidSearch(case_study, GAS)
     (eight,) = tool.best(case_study.singles([GAS]))  # type: ignore[attr-defined]
-    asks = tuple(searcher.asks(hunt.site, case_study.tariff))  # type: ignore[attr-defined]
-    requested = hunt.best(asks, "agreed", [], 100)
+    asks = tuple(searcher.markup_axes(search.site, case_study.tariff))  # type: ignore[attr-defined]
+    requested = search.best(asks, "agreed", [], 100)
     assert requested.gains["agreed"] > 0.1 > 0.0 > eight.gain
     assert requested.excess_pu < 1e-6
-    under = hunt.confirm(asks, requested.bid, "agreed")
+    under = search.confirm(asks, requested.bid, "agreed")
     assert under == pytest.approx(requested.gains["agreed"], abs=0.05)
 
 
@@ -110,13 +114,13 @@ def test_a_price_cap_does_not_stop_a_site_that_can_withhold_capacity(
 ) -> None:
     """On six-bus, the farm gains as much by hiding PV power as by raising its price."""
     scenario = open_scenario("six-bus")
-    hunt = searcher.Hunt(study(tool, scenario), 2)
-    assert str(hunt.site.name) == "farm"
-    stages = {stage.name: stage for stage in searcher.stages(hunt)}
+    search = searcher.BidSearch(study(tool, scenario), 2)
+    assert str(search.site.name) == "farm"
+    stages = {stage.name: stage for stage in searcher.stages(search)}
     capped = next(stage for name, stage in stages.items() if name.startswith("cap"))
     assert all(" offers" in axis.name for axis in capped.axes)
-    result = hunt.best(capped.axes, "agreed", [], 30)
-    assert result.gains["agreed"] > 0.2 * abs(hunt.study.truth.bears[2])
+    result = search.best(capped.axes, "agreed", [], 30)
+    assert result.gains["agreed"] > 0.2 * abs(search.study.truth.site_costs[2])
     full = next(stage for name, stage in stages.items() if "no less offered" in name)
     assert not full.axes
 
@@ -125,11 +129,13 @@ def test_a_make_whole_payment_reduces_the_gain_from_a_false_bid_by_its_amount(
     tool: ModuleType, searcher: ModuleType
 ) -> None:
     """Behind narrow branches the farm loses at marginal prices, unless it asks for more."""
-    scenario = searcher.rated(open_scenario("six-bus"), 0.35)
-    marginal, whole = (searcher.Hunt(study(tool, scenario), 2, entry) for entry in (False, True))
+    scenario = searcher.scale_ratings(open_scenario("six-bus"), 0.35)
+    marginal, whole = (
+        searcher.BidSearch(study(tool, scenario), 2, entry) for entry in (False, True)
+    )
     assert whole.bill == pytest.approx(costs_alone(scenario.day())[2], abs=0.01)
-    asks = tuple(searcher.asks(whole.site, whole.study.tariff))
-    gains = [hunt.tried(asks, (0.95, 0.5)).gains["agreed"] for hunt in (marginal, whole)]
+    asks = tuple(searcher.markup_axes(whole.site, whole.study.tariff))
+    gains = [search.evaluate(asks, (0.95, 0.5)).gains["agreed"] for search in (marginal, whole)]
     assert gains[0] > gains[1] > 0.0
     assert gains[0] - gains[1] == pytest.approx(marginal.bill - whole.bill, abs=0.01)
 
@@ -138,9 +144,9 @@ def test_hidden_load_is_paid_by_the_meter(tool: ModuleType, searcher: ModuleType
     """The oracle prices the planned part at the agreed price, and the rest by the rule."""
     scenario = small(rating=0.45)
     case_study = study(tool, scenario)
-    hunt = searcher.Hunt(case_study, GAS)
-    (axis,) = searcher.loads(hunt.site)
-    day, reported_day = case_study.day, hunt.said([axis], [0.5])  # type: ignore[attr-defined]
+    search = searcher.BidSearch(case_study, GAS)
+    (axis,) = searcher.load_axes(search.site)
+    day, reported_day = case_study.day, search.reported_day([axis], [0.5])  # type: ignore[attr-defined]
     plan = searcher.central(reported_day, case_study.limits)  # type: ignore[attr-defined]
     site, x = day.sites[GAS], plan.setpoints[GAS]
     hidden = 0.5 * site.load_p
@@ -149,8 +155,8 @@ def test_hidden_load_is_paid_by_the_meter(tool: ModuleType, searcher: ModuleType
     planned += reactive @ (site.demand_q(x) - 0.5 * site.load_q)
     more = active @ hidden + reactive @ (0.5 * site.load_q)
     due = {"tariff": day.buy @ hidden, "agreed": more}
-    before = case_study.truth.bears[GAS]  # type: ignore[attr-defined]
+    before = case_study.truth.site_costs[GAS]  # type: ignore[attr-defined]
     for rule, more in due.items():
         bears = planned + more + site.cost(x)
-        gain = hunt.tried([axis], (0.5,)).gains[rule]
+        gain = search.evaluate([axis], (0.5,)).gains[rule]
         assert gain == pytest.approx(before - bears, abs=1e-4)

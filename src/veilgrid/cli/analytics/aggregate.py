@@ -119,7 +119,10 @@ _PATH = click.Path(path_type=Path)
     type=float,
     help="Delta of the privacy guarantee. Default: 1e-6; less for over 100,000 sources.",
 )
-@click.option("--noise", help="Who adds the noise: committee (default), parties, devices or local.")
+@click.option(
+    "--noise",
+    help="Who adds the differential privacy noise: committee (default), parties, devices or local.",
+)
 @click.option(
     "--releases", type=int, help="Number of results per day that share epsilon. Default: 1."
 )

@@ -67,14 +67,20 @@ _MASKED_WARNING = (
 @click.option(
     "--host", default="127.0.0.1", help="Address on which the processes listen. Default: 127.0.0.1."
 )
-@click.option("--base-port", default=47_000, help="First port; others follow. Default: 47000.")
+@click.option(
+    "--base-port",
+    default=47_000,
+    help="First of the consecutive ports that the processes use. Default: 47000.",
+)
 @click.option(
     "--valid-days",
     default=float(VALID_DAYS),
     help="Validity of the certificates in days. Default: 30.",
 )
 @click.option(
-    "--production", is_flag=True, help="Write a policy that rejects software attestation."
+    "--production",
+    is_flag=True,
+    help="Write an attestation policy that requires hardware evidence.",
 )
 @click.option(
     "--seal", is_flag=True, help="Encrypt secret keys under the root key of software attestation."
@@ -91,7 +97,11 @@ _MASKED_WARNING = (
     type=click.Path(path_type=Path),
     help="File of an organisation that joins with its own keys; may be repeated.",
 )
-@click.option("--closes", default="", help="Daily gate closure, e.g. 12:00; plans every day.")
+@click.option(
+    "--closes",
+    default="",
+    help="Plan every day; bids for the next day close at this local time, e.g. 12:00.",
+)
 @click.option("--zone", default="UTC", help="Time zone, e.g. Europe/Berlin. Default: UTC.")
 @click.option("--prices", default="", help="File or URL with each day's prices; needs --closes.")
 @click.option(
@@ -100,7 +110,9 @@ _MASKED_WARNING = (
     metavar="PRICE",
     help='Price of shared energy, such as "0.12 EUR/kWh"; turns on live control and billing.',
 )
-@click.option("--next-day", is_flag=True, help="Write another day into the existing DIR.")
+@click.option(
+    "--next-day", is_flag=True, help="Load the day of --scenario into the existing deployment DIR."
+)
 @click.option("--seed", type=int, help="Ignored: keys always come from system randomness.")
 @click.option("--json", "as_json", is_flag=True, help="Print one JSON object.")
 @click.pass_context

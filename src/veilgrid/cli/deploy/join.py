@@ -45,7 +45,11 @@ _REQUESTABLE_ROLES = tuple(role for role in ROLES if role not in ("coordinator",
     default="127.0.0.1",
     help="Address at which others reach your processes. Default: 127.0.0.1.",
 )
-@click.option("--base-port", default=47_000, help="First port; others follow. Default: 47000.")
+@click.option(
+    "--base-port",
+    default=47_000,
+    help="First of the consecutive ports that your processes use. Default: 47000.",
+)
 @click.option("--mqtt", metavar="HOST[:PORT]", help="MQTT broker of your devices.")
 @click.option("--up", "starts", is_flag=True, help="Start the processes at once, as `up DIR` does.")
 @click.option(

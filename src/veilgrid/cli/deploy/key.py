@@ -115,7 +115,8 @@ def rotate(
     "--step",
     type=click.Choice(["introduce", "switch", "retire"]),
     required=True,
-    help="Step of the replacement; all processes must reload their files between steps.",
+    help="Step to perform: trust both CAs (introduce), issue certificates from the new one "
+    "(switch), or trust only the new one (retire). All processes must reload between steps.",
 )
 @click.option("--seed", type=int, help=_SEED_HELP)
 @click.option("--json", "as_json", is_flag=True, help="Print one JSON object.")

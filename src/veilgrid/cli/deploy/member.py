@@ -84,7 +84,7 @@ def invite(
 @_SEED
 @_JSON
 def add(folder: Path, request: Path, as_json: bool) -> int:
-    """Approve REQUEST, which a new member made with `veilgrid join`; DIR is the operator's."""
+    """Approve a new member's REQUEST from `veilgrid join`; DIR is the operator's folder."""
     entry, bundle = add_member(folder, request)
     if as_json:
         click.echo(json.dumps({"node": entry.node, "buses": entry.buses, "bundle": str(bundle)}))
